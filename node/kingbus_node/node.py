@@ -40,9 +40,9 @@ from kingbus_node.config.schema import Config
 from kingbus_node.config.watcher import ConfigWatcher
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.faults import crash_wait_with_kept_address
-from kingbus_node.failover.hosts import own_info
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
 from kingbus_node.failover.release import release_source
+from kingbus_node.failover.sites.hosts import own_info
 from kingbus_node.failover.state import read_fallback, readers_with_room, routed_server
 from kingbus_node.failover.topology import Topology
 from kingbus_node.healing.errant_files import ErrantFiles

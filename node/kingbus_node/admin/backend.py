@@ -28,7 +28,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.config.watcher import ConfigWatcher
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.history import last_failover, later_promotion
-from kingbus_node.failover.placement import placement
+from kingbus_node.failover.sites.placement import placement
 from kingbus_node.failover.state import Routes, current_routes, is_primary
 from kingbus_node.healing.errant_files import ErrantFiles
 from kingbus_node.ingest.manager import IngestManager

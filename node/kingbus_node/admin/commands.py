@@ -29,8 +29,8 @@ from kingbus_node.config.live import LiveConfig
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.history import lost_by_promotion
-from kingbus_node.failover.leader_zone import preferred_to
 from kingbus_node.failover.nodes import node_addresses, replica_address
+from kingbus_node.failover.sites.leader_zone import preferred_to
 from kingbus_node.healing.errant_files import with_dismissed, with_saved
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.status import settings_view, source_view

@@ -24,8 +24,8 @@ from kingbus_node.dbserver.errors import Cause
 from kingbus_node.dbserver.managed.lost_accounts import IF_ACCOUNTS_ARE_LOST, RESTORE_ACCOUNTS
 from kingbus_node.dbserver.parallel_apply import describe_few_workers
 from kingbus_node.failover.choice import ONLY_MANUAL
-from kingbus_node.failover.lost_region import discard_advice
-from kingbus_node.failover.monitor import MAX_LAG
+from kingbus_node.failover.external.lost_region import discard_advice
+from kingbus_node.failover.external.standby import HAND_OVER_THERE
 from kingbus_node.failover.outlook import (
     BEHIND,
     NO_AUTOMATIC_FAILOVER,
@@ -33,9 +33,9 @@ from kingbus_node.failover.outlook import (
     rewind_first,
     summarize_rejoin,
 )
+from kingbus_node.failover.polling.monitor import MAX_LAG
 from kingbus_node.failover.protection import Reason, describe_refill
 from kingbus_node.failover.restarts import CRASH_LOOP, describe_restarts
-from kingbus_node.failover.standby import HAND_OVER_THERE
 from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.raft.pace import Slowness
 from kingbus_node.source.other_replicas import HOW_TO_ACKNOWLEDGE_AGAIN

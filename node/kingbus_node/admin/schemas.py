@@ -41,7 +41,8 @@ class _SchemaGenerator(GenerateJsonSchema):
 def json_schema(kind: type, reference: str) -> dict[str, Any]:
     """Return a type's schema, with the docstrings of its fields. `reference` is the template of each ``$ref``."""
     # pydantic takes no config for a dataclass itself, but passes that of a container on to it.
-    container = TypeAdapter(GenericAlias(list, kind), config=ConfigDict(use_attribute_docstrings=True))
+    list_type: Any = GenericAlias(list, kind)
+    container: TypeAdapter[Any] = TypeAdapter(list_type, config=ConfigDict(use_attribute_docstrings=True))
     generated = container.json_schema(ref_template=reference, schema_generator=_SchemaGenerator)
     definitions = generated.get("$defs", {})
     for name, definition in definitions.items():

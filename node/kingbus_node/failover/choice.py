@@ -13,9 +13,9 @@ A server in ``source.failover.manual_only`` is never chosen.
 from collections.abc import Iterable
 from typing import Final
 
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.places import stated_place
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.suggestions import Suggestion, suggest
 

@@ -37,21 +37,21 @@ from kingbus_node.dbserver.errors import DeadlineMissedError, ServerError
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.facts.drain import undrain_advice
 from kingbus_node.dbserver.facts.identity import read_identity
-from kingbus_node.failover.automatic import AutomaticFailover
 from kingbus_node.failover.choice import ONLY_MANUAL, only_by_name, promote_command
-from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.decisions import requested_target
-from kingbus_node.failover.doubts import DoubtRecorder, after_rejoin, without_lossy_boot
+from kingbus_node.failover.detection.automatic import AutomaticFailover
+from kingbus_node.failover.detection.host_watch import HostWatch
+from kingbus_node.failover.detection.outage_watch import OutageWatch
+from kingbus_node.failover.detection.shutdown_witnesses import ShutdownWitnesses
+from kingbus_node.failover.detection.source_watch import SourceWatch
 from kingbus_node.failover.drain import Drainer
-from kingbus_node.failover.dry_run import planned_steps
-from kingbus_node.failover.external_watch import ExternalWatch
+from kingbus_node.failover.drift.doubts import DoubtRecorder, after_rejoin, without_lossy_boot
+from kingbus_node.failover.drift.parallel_guard import end_unsafe_parallel_apply
+from kingbus_node.failover.external.external_watch import ExternalWatch
+from kingbus_node.failover.external.standby import standby_status
 from kingbus_node.failover.faults import source_fault
-from kingbus_node.failover.hand_over import HandOverCommand
 from kingbus_node.failover.history import last_promotion, settle_failover, with_requester
-from kingbus_node.failover.host_watch import HostWatch
-from kingbus_node.failover.leader_mover import LeaderMover
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.outage_watch import OutageWatch
 from kingbus_node.failover.outlook import (
     Outlook,
     next_failover,
@@ -60,19 +60,24 @@ from kingbus_node.failover.outlook import (
     server_health,
     warnings,
 )
-from kingbus_node.failover.parallel_guard import end_unsafe_parallel_apply
-from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_message, describe_accepted_doubt
+from kingbus_node.failover.polling.connections import Connections
 from kingbus_node.failover.purge import BinlogPurger
-from kingbus_node.failover.read_router import routing_reads
+from kingbus_node.failover.reads.read_router import routing_reads
+from kingbus_node.failover.reads.stale_readers import ending_stale_readers
 from kingbus_node.failover.reconciler import TopologyReconciler
-from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
-from kingbus_node.failover.same_behaviour import check_behaviour, record_source_behaviour
-from kingbus_node.failover.shutdown_witnesses import ShutdownWitnesses
-from kingbus_node.failover.source_watch import SourceWatch
-from kingbus_node.failover.stale_readers import ending_stale_readers
-from kingbus_node.failover.standby import standby_status
+from kingbus_node.failover.sites.leader_mover import LeaderMover
 from kingbus_node.failover.state import is_primary
-from kingbus_node.failover.takeover import RequestedTakeover, TakeoverCommand
+from kingbus_node.failover.switching.dry_run import planned_steps
+from kingbus_node.failover.switching.hand_over import HandOverCommand
+from kingbus_node.failover.switching.promotion import (
+    Progress,
+    PromotionRunner,
+    blocked_message,
+    describe_accepted_doubt,
+)
+from kingbus_node.failover.switching.rejoin import check_rejoin, refuse_source, rejoin_server
+from kingbus_node.failover.switching.same_behaviour import check_behaviour, record_source_behaviour
+from kingbus_node.failover.switching.takeover import RequestedTakeover, TakeoverCommand
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection

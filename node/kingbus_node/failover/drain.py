@@ -24,8 +24,8 @@ from kingbus_node.dbserver.managed.temporary_tables import (
 )
 from kingbus_node.failover.choice import choose
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.rejoin_decisions import why_not_clean
+from kingbus_node.failover.switching.rejoin import rejoin_server
 from kingbus_node.failover.topology import Topology, with_drained
 from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.store.metadata import Metadata, Promotion

@@ -20,10 +20,10 @@ from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT, describe
 from kingbus_node.dbserver.managed.status import FILTERED, PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.parallel_safety import Hazard
-from kingbus_node.failover.external_poll import ExternalPoll
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outage import HostSilence, Outage
 from kingbus_node.failover.parallel_hazards import describe_unsafe_apply, unsafe_apply
+from kingbus_node.failover.polling.external_poll import ExternalPoll
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.proof import (
     ComparisonAttempt,
     Verdict,
@@ -73,10 +73,10 @@ class Observation:
     repoint_failures: Mapping[Address, str]  # why a replica that is still stranded could not be repointed
     outage: Outage | None = None  # of `source`
     stale_logins: Mapping[str, str] = field(default_factory=dict)  # see `failover.logins`
-    crashed_for: float | None = None  # seconds since `failover.source_watch` has seen `source` crash
+    crashed_for: float | None = None  # seconds since `failover.detection.source_watch` has seen `source` crash
     is_shut_down: bool = False  # a voter has seen `source` begin that, and it has answered no poll since
     host_silence: HostSilence | None = None  # of `source`
-    is_behind_proxy: bool = False  # so `failover.source_watch` cannot watch `source`
+    is_behind_proxy: bool = False  # so `failover.detection.source_watch` cannot watch `source`
     external: ExternalPoll = field(default_factory=ExternalPoll)  # of a standby's source, which is not in `polls`
     comparisons: Mapping[Address, ComparisonAttempt] = field(default_factory=dict)
 

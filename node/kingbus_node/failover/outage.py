@@ -1,6 +1,6 @@
 """The answers of the nodes and a candidate about a source that the leader has lost.
 
-`failover.outage_watch` and `failover.host_watch` ask.
+`failover.detection.outage_watch` and `failover.detection.host_watch` ask.
 """
 
 from dataclasses import dataclass

@@ -35,11 +35,10 @@ from kingbus_node.failover.faults import (
     source_fault,
 )
 from kingbus_node.failover.history import open_rejoins
-from kingbus_node.failover.log_lag import has_watched_source, log_lag
 from kingbus_node.failover.logins import login_problems
-from kingbus_node.failover.monitor import MAX_LAG, LastPoll
 from kingbus_node.failover.observation import UNDRAINED, Observation
 from kingbus_node.failover.parallel_hazards import one_worker_hazard, why_slow
+from kingbus_node.failover.polling.monitor import MAX_LAG, LastPoll
 from kingbus_node.failover.protection import (
     Reason,
     may_be_empty,
@@ -48,7 +47,8 @@ from kingbus_node.failover.protection import (
     why_not_replica,
     why_stranger,
 )
-from kingbus_node.failover.read_decisions import why_no_reads
+from kingbus_node.failover.reads.log_lag import has_watched_source, log_lag
+from kingbus_node.failover.reads.read_decisions import why_no_reads
 from kingbus_node.failover.rejoin_decisions import current_rejoin
 from kingbus_node.failover.state import read_fallback
 from kingbus_node.source.metadata import source_identity

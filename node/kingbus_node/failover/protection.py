@@ -22,8 +22,8 @@ from kingbus_node.dbserver.managed.status import START_FENCED_ADVICE, PolledServ
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.markers import Mark, replace_command
 from kingbus_node.dbserver.parallel_safety import FORMAT
-from kingbus_node.failover.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.parallel_hazards import describe_serial_catch_up, one_worker_hazard
+from kingbus_node.failover.polling.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.restarts import ignores_persisted_settings
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.source_variables import latest_variable

@@ -11,7 +11,7 @@ from enum import StrEnum
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.comparison.compare import compare
-from kingbus_node.failover.lost_region import errant_in_log, restart_gtids
+from kingbus_node.failover.external.lost_region import errant_in_log, restart_gtids
 from kingbus_node.failover.observation import Observation, may_change
 from kingbus_node.failover.protection import why_no_failover
 from kingbus_node.util.addresses import Address

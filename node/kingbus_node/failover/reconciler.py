@@ -20,12 +20,12 @@ from kingbus_node.failover.decisions import (
 )
 from kingbus_node.failover.fenced_writes import FencedWrites
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.promotion import Progress, PromotionRunner
 from kingbus_node.failover.protection import is_repointing
 from kingbus_node.failover.replica_decisions import ReplicaAction, decide_replica
-from kingbus_node.failover.repoint import Repointer, holds_up_failover
 from kingbus_node.failover.restarts import start_changes
 from kingbus_node.failover.state import event_metadata
+from kingbus_node.failover.switching.promotion import Progress, PromotionRunner
+from kingbus_node.failover.switching.repoint import Repointer, holds_up_failover
 from kingbus_node.failover.topology import Topology, with_known_source
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.store.metadata import Metadata, Writable

@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 
 from kingbus_node.dbserver.external_source import ExternalCluster, ExternalServer
-from kingbus_node.failover.applied_lag import AppliedLag
-from kingbus_node.failover.external_poll import ExternalPoll
-from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.polling.applied_lag import AppliedLag
+from kingbus_node.failover.polling.external_poll import ExternalPoll
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.source.status import SourceStatus
 from kingbus_node.util.addresses import Address
 

@@ -18,16 +18,16 @@ from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.failover.comparison_decisions import Need, due_comparisons
-from kingbus_node.failover.connections import Connections
-from kingbus_node.failover.external_poll import ExternalPoll
-from kingbus_node.failover.monitor import LastPoll, ServerMonitor, unapplied_gtids
 from kingbus_node.failover.nodes import down_after, node_addresses
 from kingbus_node.failover.observation import Observation, is_foreign, looks_errant, may_change
 from kingbus_node.failover.outage import HostSilence, Outage
+from kingbus_node.failover.polling.connections import Connections
+from kingbus_node.failover.polling.external_poll import ExternalPoll
+from kingbus_node.failover.polling.monitor import LastPoll, ServerMonitor, unapplied_gtids
+from kingbus_node.failover.polling.unused_domains import DomainFinder
 from kingbus_node.failover.proof import ComparisonAttempt
 from kingbus_node.failover.restarts import boot_changes
 from kingbus_node.failover.state import is_primary
-from kingbus_node.failover.unused_domains import DomainFinder
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import ConsensusError

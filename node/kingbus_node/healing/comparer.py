@@ -9,7 +9,7 @@ from typing import Final
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.managed.base import admin_settings
 from kingbus_node.failover.comparison_decisions import DueComparison, Need, after_failure, due_comparisons, may_compare
-from kingbus_node.failover.doubts import DoubtRecorder
+from kingbus_node.failover.drift.doubts import DoubtRecorder
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.proof import ComparisonAttempt
 from kingbus_node.failover.topology import Topology

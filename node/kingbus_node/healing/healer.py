@@ -12,10 +12,9 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.failover.doubts import DoubtRecorder
+from kingbus_node.failover.drift.doubts import DoubtRecorder
 from kingbus_node.failover.history import open_rejoins
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.rejoin_decisions import (
     RejoinAction,
     RejoinDecision,
@@ -23,6 +22,7 @@ from kingbus_node.failover.rejoin_decisions import (
     decide_rejoin,
     may_be_due,
 )
+from kingbus_node.failover.switching.rejoin import rejoin_server
 from kingbus_node.failover.topology import Topology
 from kingbus_node.healing.abandoned_sessions import AbandonedSessions
 from kingbus_node.healing.comparer import Comparer

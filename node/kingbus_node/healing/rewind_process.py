@@ -11,8 +11,8 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.base import admin_settings
 from kingbus_node.failover.history import may_have_seen_errant
-from kingbus_node.failover.rejoin import check_rejoin, refuse_source, rejoin_server
 from kingbus_node.failover.rejoin_decisions import RejoinDecision, after_failure, is_taken_over
+from kingbus_node.failover.switching.rejoin import check_rejoin, refuse_source, rejoin_server
 from kingbus_node.failover.topology import Topology
 from kingbus_node.healing.abandoned_sessions import rewind_tag
 from kingbus_node.healing.calls import RewindRequests, RewindTask

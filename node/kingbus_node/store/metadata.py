@@ -172,11 +172,11 @@ class ReadServer(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ReadRoute:
-    """The replicas that take reads, by address: see `failover.read_decisions`."""
+    """The replicas that take reads, by address: see `failover.reads.read_decisions`."""
 
     term: int = 0  # whose leader has confirmed them. A leader of an earlier release lets them go stale
     servers: Mapping[str, ReadServer] = field(default_factory=dict)
-    # Those of `servers` that keep their sessions but get no new ones: see `failover.read_capacity`.
+    # Those of `servers` that keep their sessions but get no new ones: see `failover.reads.read_capacity`.
     full: Sequence[str] = field(default=(), metadata={"sparse": True})
 
 
@@ -189,7 +189,7 @@ class Promotion:
     former: str
     accept_loss: bool = field(default=False, metadata={"key": "lossy"})  # even of commits that clients saw succeed
     automatic: bool = False
-    # The next three are about a standby: see `failover.standby`. Either `former` or `to` is someone else's.
+    # The next three are about a standby: see `failover.external.standby`. Either `former` or `to` is someone else's.
     is_takeover: bool = field(default=False, metadata={"sparse": True})
     application_stopped: bool = field(default=False, metadata={"sparse": True})  # says the user who takes over
     is_hand_over: bool = field(default=False, metadata={"sparse": True})
@@ -237,7 +237,7 @@ class Probation(NamedTuple):
 
 
 class LeaderMoves(NamedTuple):
-    """The attempts to move the leadership to the source's zone: see `failover.leader_zone`."""
+    """The attempts to move the leadership to the source's zone: see `failover.sites.leader_zone`."""
 
     promotion: int  # the number of the last promotion before them
     attempts: int
@@ -271,7 +271,7 @@ class FilteredReplica(NamedTuple):
 
 
 class LastComparison(NamedTuple):
-    """The last comparison of a candidate with the source: see `failover.doubts`."""
+    """The last comparison of a candidate with the source: see `failover.drift.doubts`."""
 
     identity: str
     time: int  # Unix seconds
@@ -312,7 +312,7 @@ class AlteredTables:
 
 
 class Unrewound(NamedTuple):
-    """The servers that may have transactions which a hand-over has discarded: see `failover.lost_region`."""
+    """The servers that may have transactions which a hand-over has discarded: see `failover.external.lost_region`."""
 
     hand_over: int  # the number of its promotion
     servers: Sequence[str]
@@ -404,7 +404,7 @@ class Metadata(Mapping[str, Json]):
     event_scheduler: Key[bool] = Key("events", False)  # whether the source runs it. The next source will do the same
     disabled_events: Key[Sequence[str]] = Key("resting_events", ())  # they stay disabled on the next source
 
-    # A standby: see `failover.standby`
+    # A standby: see `failover.external.standby`
     uncopied_accounts: Key[Sequence[str]] = Key("uncopied_accounts", ())  # of its source, as the last fill has found
     is_ready_standby: Key[bool] = Key("is_ready_standby", False)  # it could take over. The other cluster asks that
     takeover: Key[Takeover | None] = Key("takeover", None)  # the last; recorded just before the standby ends
@@ -424,7 +424,7 @@ class Metadata(Mapping[str, Json]):
     drained: Key[Sequence[str]] = Key("drained", ())  # as the source. If replaced, it rejoins once its drain has ended
     boots: Key[Mapping[str, Boot]] = Key("unproven_boots", {})
     exact_boots: Key[Mapping[str, Boot]] = Key("exact_boots", {})
-    # The start time of each server whose rows and GTIDs a crash could put out of step: see `failover.doubts`.
+    # The start time of each server whose rows and GTIDs a crash could put out of step: see `failover.drift.doubts`.
     lossy_boots: Key[Mapping[str, int]] = Key("lossy_boots", {})
     repeated_gtids: Key[Mapping[str, str]] = Key("repeated_gtids", {})  # the last that left a doubt on each server
     quick_skips: Key[Mapping[str, str]] = Key("quick_skips", {})  # likewise: see `PolledServer.quick_skip`

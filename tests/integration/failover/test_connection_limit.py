@@ -12,7 +12,7 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.dbserver.managed.connect import connect_admin
 from kingbus_node.demo.servers.managed import APPLICATION, accounts
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover.max_connections import ConnectionLimit
+from kingbus_node.failover.polling.max_connections import ConnectionLimit
 from kingbus_node.util.addresses import Address
 
 LIMIT = 10

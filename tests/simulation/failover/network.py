@@ -137,7 +137,7 @@ class Session(RealExecutor):
 
 
 class WatchSession(Session):
-    """The session of `failover.source_watch`. The kernel of a server that hangs still answers its probes."""
+    """The session of `failover.detection.source_watch`. The kernel of a server that hangs still answers its probes."""
 
     def __init__(self, network, origin, server):
         super().__init__(network, origin, server)

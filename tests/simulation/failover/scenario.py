@@ -10,7 +10,8 @@ from random import Random
 from unittest.mock import patch
 
 from kingbus_node.dbserver import external_source
-from kingbus_node.failover import end_of_writes, external_watch, rejoin
+from kingbus_node.failover.external import end_of_writes, external_watch
+from kingbus_node.failover.switching import rejoin
 from kingbus_node.healing import comparer, healer
 
 from . import dba, faults, regions

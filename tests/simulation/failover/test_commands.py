@@ -7,8 +7,9 @@ import pytest
 
 from kingbus_node.cluster.filtered_replicas import find_doubt, replica_id, with_filtered
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT
-from kingbus_node.failover import drain, rejoin
-from kingbus_node.failover.steps import Stage
+from kingbus_node.failover import drain
+from kingbus_node.failover.switching import rejoin
+from kingbus_node.failover.switching.steps import Stage
 from kingbus_node.raft.errors import NotLeaderError, OutcomeUnknownError
 from kingbus_node.store.metadata import ContinuedArchive, Metadata
 from kingbus_node.util.errors import CommandRejected
@@ -65,7 +66,7 @@ def test_servers_are_only_polled(world, cause):
     else:
         world.record(Metadata.continued_archive.to(ContinuedArchive("archive", 0)))
         world.record(Metadata.settings.to(replace(world.metadata.settings, stopped=True)))
-    with patch("kingbus_node.failover.monitor._check_account", return_value=(None, 60)):
+    with patch("kingbus_node.failover.polling.monitor._check_account", return_value=(None, 60)):
         world.sleep(0.5)
         world.restart(world.db1)
         world.db2.starts_fenced = False
@@ -154,7 +155,7 @@ def test_drain_without_a_candidate_warns_that_nothing_takes_writes(world):
 @simulated()
 def test_drained_replica_is_fenced_well_after_it_has_left_the_route(world):
     world.wait(lambda: world.metadata.read_route.servers)
-    with patch("kingbus_node.failover.read_router._update_route"):
+    with patch("kingbus_node.failover.reads.read_router._update_route"):
         command = world.begin("source drain db2:3306")
         world.sleep(3)
     world.wait(lambda: not world.metadata.read_route.servers)

@@ -4,8 +4,8 @@ from unittest.mock import patch
 
 import pytest
 
+from kingbus_node.failover.detection.outage_watch import OutageWatch
 from kingbus_node.failover.estimate import failover_seconds
-from kingbus_node.failover.outage_watch import OutageWatch
 from kingbus_node.store.metadata import Metadata, Probation
 
 from .scripting import BOTH, simulated

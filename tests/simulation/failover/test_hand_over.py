@@ -7,7 +7,7 @@ from support.errors import refused
 
 from kingbus_node.api.standby import Takeover
 from kingbus_node.dbserver.errors import Refused
-from kingbus_node.failover.steps import Stage
+from kingbus_node.failover.switching.steps import Stage
 from kingbus_node.store.cluster_role import ClusterRole, Role
 from kingbus_node.store.metadata import Metadata, Promotion
 

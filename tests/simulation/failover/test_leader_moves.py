@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from kingbus_node.config.schema import PlacementSettings
-from kingbus_node.failover import leader_zone
+from kingbus_node.failover.sites import leader_zone
 
 from .scripting import simulated
 

@@ -3,7 +3,7 @@
 from unittest.mock import patch
 
 from kingbus_node.dbserver.managed.mariadb import MariadbServer
-from kingbus_node.failover import rejoin
+from kingbus_node.failover.switching import rejoin
 
 from .scripting import simulated
 from .server import Client

@@ -12,10 +12,10 @@ from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, ManagedServ
 from kingbus_node.dbserver.managed.mariadb import MariadbServer
 from kingbus_node.dbserver.managed.mysql import MysqlServer
 from kingbus_node.dbserver.markers import Mark
-from kingbus_node.failover import promotion
 from kingbus_node.failover.faults import Fault, Kind
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.steps import Stage
+from kingbus_node.failover.switching import promotion
+from kingbus_node.failover.switching.steps import Stage
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.errors import CommandRejected
 

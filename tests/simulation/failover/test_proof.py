@@ -3,7 +3,7 @@
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
 from kingbus_node.cluster.proofs import is_proved
 from kingbus_node.dbserver.errors import Refused
-from kingbus_node.failover.behaviour_watch import READ_INTERVAL
+from kingbus_node.failover.polling.behaviour_watch import READ_INTERVAL
 from kingbus_node.healing.comparer import DOUBT_DELAY
 from kingbus_node.store.metadata import AlteredTable, AlteredTables, Basis, Metadata
 

@@ -3,7 +3,7 @@
 The model counts a login or a poll as one request: see ``tests/integration/failover/test_round_trips.py`` for those.
 """
 
-from kingbus_node.failover.steps import Stage
+from kingbus_node.failover.switching.steps import Stage
 
 from .scripting import BOTH, simulated
 from .server import Channel

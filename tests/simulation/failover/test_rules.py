@@ -9,11 +9,12 @@ import pytest
 from kingbus_node.dbserver.facts.sessions import read_sessions
 from kingbus_node.dbserver.managed.mariadb import MariadbServer
 from kingbus_node.dbserver.managed.mysql import MysqlServer
-from kingbus_node.failover import decisions, protection, read_decisions
+from kingbus_node.failover import decisions, protection
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.promotion import PromotionRunner
-from kingbus_node.failover.steps import Stage
+from kingbus_node.failover.reads import read_decisions
+from kingbus_node.failover.switching.promotion import PromotionRunner
+from kingbus_node.failover.switching.steps import Stage
 from kingbus_node.failover.topology import Topology
 
 from . import reader

@@ -8,8 +8,8 @@ from unittest.mock import patch
 import pytest
 from support.paths import ROOT
 
-from kingbus_node.failover.end_of_writes import EndOfWrites
-from kingbus_node.failover.external_watch import poll_external
+from kingbus_node.failover.external.end_of_writes import EndOfWrites
+from kingbus_node.failover.external.external_watch import poll_external
 from kingbus_node.failover.observation import Observation
 
 from .scenario import run_seed

@@ -6,8 +6,8 @@ from functools import partial
 import pytest
 from support.errors import refused
 
-from kingbus_node.failover.behaviour_watch import READ_INTERVAL
-from kingbus_node.failover.steps import Stage
+from kingbus_node.failover.polling.behaviour_watch import READ_INTERVAL
+from kingbus_node.failover.switching.steps import Stage
 from kingbus_node.store.cluster_role import ClusterRole, Role
 from kingbus_node.store.metadata import Metadata, Promotion
 

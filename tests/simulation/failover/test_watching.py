@@ -6,10 +6,12 @@ from unittest.mock import Mock, patch
 import pytest
 from unit.failover.observations import MARIADB
 
-from kingbus_node.failover import automatic, monitor, read_router
+from kingbus_node.failover.detection import automatic
 from kingbus_node.failover.faults import Fault, Kind
 from kingbus_node.failover.outage import Found
-from kingbus_node.failover.repoint import repoint
+from kingbus_node.failover.polling import monitor
+from kingbus_node.failover.reads import read_router
+from kingbus_node.failover.switching.repoint import repoint
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.store.metadata import Metadata, Probation
 from kingbus_node.util.errors import CommandRejected

@@ -23,7 +23,7 @@ LINUX_CODE = (
     "util/keepalive.py",
 )
 WITH_FALLBACK = {"util/wakeup.py", "util/memory_file.py", "dbserver/client/framing.py", "jobs/copies/tool_output.py",
-                 "jobs/cluster_files/spec_files.py", "failover/hosts.py"}  # fmt: skip
+                 "jobs/cluster_files/spec_files.py", "failover/sites/hosts.py"}  # fmt: skip
 CLIENT_PARTS = """
 import importlib, pkgutil, socket, subprocess
 from kingbus_node import cli, jobs

@@ -12,8 +12,8 @@ from unit.failover.observations import observation, with_failover
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.live import LiveConfig
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.failover.connections import Connections
 from kingbus_node.failover.nodes import INFO_SERVE
+from kingbus_node.failover.polling.connections import Connections
 from kingbus_node.failover.topology import Topology
 from kingbus_node.raft.errors import NotLeaderError
 

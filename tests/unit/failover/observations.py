@@ -15,10 +15,10 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.facts.semi_sync import SemiSync
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream, upstream_of
-from kingbus_node.failover.behaviour_watch import BehaviourPoll
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage import Found, Outage
+from kingbus_node.failover.polling.behaviour_watch import BehaviourPoll
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.behaviour import Behaviour
 from kingbus_node.store.metadata import Basis, Metadata, Proof

@@ -21,13 +21,10 @@ from unit.failover.observations import (
 from kingbus_node.api.placement import Place
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.facts.identity import ServerIdentity
-from kingbus_node.failover.applied_lag import AppliedLag
-from kingbus_node.failover.backlog import Backlog
 from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.drain import drain_target
 from kingbus_node.failover.estimate import PROMOTION_SECONDS, failover_seconds
 from kingbus_node.failover.faults import Obstacle, automatic_target, failover_obstacle
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import (
     manual_only_choice,
     next_failover,
@@ -36,6 +33,9 @@ from kingbus_node.failover.outlook import (
     server_health,
     warnings,
 )
+from kingbus_node.failover.polling.applied_lag import AppliedLag
+from kingbus_node.failover.polling.backlog import Backlog
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected

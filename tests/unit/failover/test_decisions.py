@@ -33,7 +33,6 @@ from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.markers import Mark
-from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.decisions import (
     SourceAction,
     SourceDecision,
@@ -42,8 +41,9 @@ from kingbus_node.failover.decisions import (
     requested_target,
 )
 from kingbus_node.failover.faults import Obstacle, automatic_target, failover_obstacle
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, protection, server_health, warnings
+from kingbus_node.failover.polling.applied_lag import AppliedLag
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.replica_decisions import ReplicaAction, decide_replica
 from kingbus_node.store.metadata import KnownSource, Metadata, Writable
 from kingbus_node.util.errors import CommandRejected

@@ -40,15 +40,15 @@ from kingbus_node.dbserver.facts.variables import Variables
 from kingbus_node.dbserver.managed.parallel_state import ParallelState
 from kingbus_node.dbserver.managed.requirements import unsafe_applier_settings
 from kingbus_node.dbserver.managed.upstream import upstream_of
-from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.decisions import SourceAction, decide_source, requested_target
-from kingbus_node.failover.doubts import DoubtRecorder, lossy_boots
 from kingbus_node.failover.drain import drain_target
+from kingbus_node.failover.drift.doubts import DoubtRecorder, lossy_boots
 from kingbus_node.failover.faults import automatic_target
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import protection, server_health
+from kingbus_node.failover.polling.applied_lag import AppliedLag
+from kingbus_node.failover.polling.monitor import LastPoll
+from kingbus_node.failover.polling.unused_domains import UnusedDomains
 from kingbus_node.failover.replica_decisions import decide_replica
-from kingbus_node.failover.unused_domains import UnusedDomains
 from kingbus_node.store.metadata import KnownSource, Metadata, StoredSource
 from kingbus_node.util.errors import CommandRejected
 from kingbus_node.util.suggestions import suggest

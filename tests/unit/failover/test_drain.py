@@ -22,15 +22,15 @@ from unit.failover.observations import (
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.base import ServerDrained
 from kingbus_node.failover import drain
-from kingbus_node.failover.applied_lag import AppliedLag
-from kingbus_node.failover.backlog import Backlog
 from kingbus_node.failover.decisions import SourceDecision, decide_source
 from kingbus_node.failover.drain import Drainer, drain_target
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import protection, server_health
-from kingbus_node.failover.promotion import Progress, PromotionRunner
+from kingbus_node.failover.polling.applied_lag import AppliedLag
+from kingbus_node.failover.polling.backlog import Backlog
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.replica_decisions import decide_replica
 from kingbus_node.failover.state import routed_server
+from kingbus_node.failover.switching.promotion import Progress, PromotionRunner
 from kingbus_node.store.metadata import Metadata, Promotion, StoredSettings
 
 DRAINED = source_status(is_drained=True)

@@ -23,12 +23,12 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
-from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
-from kingbus_node.failover.backlog import Backlog, BacklogMeter
 from kingbus_node.failover.choice import catch_up_seconds
 from kingbus_node.failover.estimate import PROMOTION_SECONDS, failover_seconds
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, protection
+from kingbus_node.failover.polling.applied_lag import AppliedLag, LagMeter
+from kingbus_node.failover.polling.backlog import Backlog, BacklogMeter
+from kingbus_node.failover.polling.monitor import LastPoll
 
 FAR_BEHIND = LastPoll(replica_status(5), lag=AppliedLag(8, 9), backlog=Backlog(6000, rate=200))
 

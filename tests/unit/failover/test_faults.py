@@ -34,9 +34,9 @@ from kingbus_node.failover.faults import (
     probing_candidate,
     source_fault,
 )
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outage import Found, HostSilence, Outage
 from kingbus_node.failover.outlook import next_failover, protection, warnings
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.restarts import start_changes
 from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.store.metadata import Metadata, Probation, Writable

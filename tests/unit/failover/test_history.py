@@ -14,7 +14,7 @@ from kingbus_node.failover.history import (
     settle_failover,
     with_requester,
 )
-from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.store.metadata import Metadata, Promotion, StoredFailover
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus_node.api.placement import Place
-from kingbus_node.failover.hosts import find_hosts, node_evidence, own_info, server_evidence
+from kingbus_node.failover.sites.hosts import find_hosts, node_evidence, own_info, server_evidence
 from kingbus_node.util.addresses import Address
 
 CONTAINER = "3f9a1c0b7d2e"

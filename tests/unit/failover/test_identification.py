@@ -27,18 +27,18 @@ from kingbus_node.config.schema import Config
 from kingbus_node.dbserver.errors import Disconnected, LoginRefused
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
-from kingbus_node.failover.applied_lag import LagMeter
 from kingbus_node.failover.decisions import SourceAction, decide_source
-from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.detection.outage_watch import _classify, _is_suspect
 from kingbus_node.failover.nodes import replica_address
 from kingbus_node.failover.observation import looks_errant, may_change
 from kingbus_node.failover.outage import Found
-from kingbus_node.failover.outage_watch import _classify, _is_suspect
-from kingbus_node.failover.promotion import Progress, PromotionRunner
-from kingbus_node.failover.rejoin import check_rejoin
+from kingbus_node.failover.polling.applied_lag import LagMeter
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.rejoin_decisions import _attempt, decide_rejoin, why_not_clean
 from kingbus_node.failover.replica_decisions import decide_replica
 from kingbus_node.failover.restarts import ignores_persisted_settings
+from kingbus_node.failover.switching.promotion import Progress, PromotionRunner
+from kingbus_node.failover.switching.rejoin import check_rejoin
 from kingbus_node.store.metadata import Boot, KnownSource, Metadata, Promotion, StoredSource
 from kingbus_node.store.state import CurrentFile
 from kingbus_node.util.errors import CommandRejected

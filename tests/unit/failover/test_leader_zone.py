@@ -8,7 +8,7 @@ from unit.failover.observations import DB1, DB2, READING, RECONNECTING, observat
 from kingbus_node.api.failover import AutomaticRejoin, RejoinState
 from kingbus_node.api.placement import Place
 from kingbus_node.cluster.members import MemberStatus
-from kingbus_node.failover.leader_zone import (
+from kingbus_node.failover.sites.leader_zone import (
     MAX_WAIT,
     USUAL_WAIT,
     WAIT_AFTER_PROMOTION,

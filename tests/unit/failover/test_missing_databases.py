@@ -6,8 +6,8 @@ import pytest
 from unit.failover.observations import DB1, DB2, DB3, UPSTREAM, observation, replica_status, source_status
 
 from kingbus_node.dbserver.managed.database_list import DatabaseList
-from kingbus_node.failover.missing_databases import MissingDatabases
-from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.drift.missing_databases import MissingDatabases
+from kingbus_node.failover.polling.monitor import LastPoll
 
 SECONDS = range(8)
 

@@ -26,7 +26,7 @@ from kingbus_node.dbserver.errors import Disconnected, Refused
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.managed.lost_accounts import VisibleAccounts
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover import monitor, unused_domains
+from kingbus_node.failover.polling import monitor, unused_domains
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import CurrentFile
 

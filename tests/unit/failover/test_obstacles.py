@@ -28,14 +28,14 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import STOPPED, Receiver
-from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.decisions import accept_doubt_advice, decide_source, requested_target
+from kingbus_node.failover.drift.missing_databases import MissingDatabases
 from kingbus_node.failover.faults import Obstacle, failover_obstacle, probation_changes, probing_candidate, source_fault
-from kingbus_node.failover.missing_databases import MissingDatabases
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import protection, reported_candidates, server_health, warnings
+from kingbus_node.failover.polling.applied_lag import AppliedLag
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.protection import Reason, why_stranger
-from kingbus_node.failover.read_decisions import why_no_reads
+from kingbus_node.failover.reads.read_decisions import why_no_reads
 from kingbus_node.failover.rejoin_decisions import is_taken_over
 from kingbus_node.source.commit_progress import CommitProgress
 from kingbus_node.store.metadata import (

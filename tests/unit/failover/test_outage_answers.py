@@ -8,8 +8,8 @@ import pytest
 from unit.failover.observations import DB1, observation, with_failover
 
 from kingbus_node.dbserver.errors import Disconnected
+from kingbus_node.failover.detection.outage_watch import _classify, _probe_timeout, _tally, _without_stragglers
 from kingbus_node.failover.outage import Found
-from kingbus_node.failover.outage_watch import _classify, _probe_timeout, _tally, _without_stragglers
 from kingbus_node.util import runtime
 
 LEFT = "the source has left"

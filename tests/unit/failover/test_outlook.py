@@ -29,9 +29,9 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
-from kingbus_node.failover.applied_lag import AppliedLag
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, server_health, warnings
+from kingbus_node.failover.polling.applied_lag import AppliedLag
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.protection import candidate_problems
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Metadata, Promotion

@@ -30,11 +30,12 @@ from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.parallel_state import ParallelState
 from kingbus_node.dbserver.parallel_change import ParallelChange
 from kingbus_node.dbserver.parallel_safety import STATEMENTS
-from kingbus_node.failover import parallel_guard, rejoin
-from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.drift import parallel_guard
+from kingbus_node.failover.drift.parallel_guard import settings_to_end
 from kingbus_node.failover.outlook import server_health
-from kingbus_node.failover.parallel_guard import settings_to_end
 from kingbus_node.failover.parallel_hazards import open_statements, why_slow
+from kingbus_node.failover.polling.monitor import LastPoll
+from kingbus_node.failover.switching import rejoin
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.store.metadata import Metadata, OpenStatements, RowsOnly
 

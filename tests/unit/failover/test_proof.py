@@ -6,10 +6,10 @@ import pytest
 
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.cluster.filtered_replicas import Doubt, with_doubt
-from kingbus_node.failover.behaviour_watch import BehaviourPoll
 from kingbus_node.failover.comparison_decisions import Need, after_failure, due_comparison, may_compare
-from kingbus_node.failover.doubts import valid_proofs
-from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.drift.doubts import valid_proofs
+from kingbus_node.failover.polling.behaviour_watch import BehaviourPoll
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.proof import ComparisonAttempt
 from kingbus_node.store.metadata import (
     AlteredTable,

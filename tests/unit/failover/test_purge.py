@@ -29,7 +29,7 @@ from kingbus_node.binlog.position import FilePosition
 from kingbus_node.dbserver.errors import Cause, QueryError
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.failover import purge
-from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.purge_decisions import Hold, may_list_files, surplus_files, why_held
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.store.metadata import Metadata, Promotion

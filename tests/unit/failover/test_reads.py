@@ -26,15 +26,15 @@ from unit.failover.observations import (
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.managed.upstream import Receiver
 from kingbus_node.dbserver.markers import Mark
-from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
 from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.drain import drain_target
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outage import Found
 from kingbus_node.failover.outlook import protection, server_health
+from kingbus_node.failover.polling.applied_lag import AppliedLag, LagMeter
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.protection import Reason
-from kingbus_node.failover.read_capacity import full_readers
-from kingbus_node.failover.read_decisions import briefly_polled, decide_readers
+from kingbus_node.failover.reads.read_capacity import full_readers
+from kingbus_node.failover.reads.read_decisions import briefly_polled, decide_readers
 from kingbus_node.failover.state import current_routes, readers_with_room
 from kingbus_node.store.metadata import Metadata, Promotion, ReadRoute, ReadServer, Writable
 from kingbus_node.util.addresses import Address

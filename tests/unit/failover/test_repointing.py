@@ -22,10 +22,10 @@ from kingbus_node.dbserver.errors import StillStopping
 from kingbus_node.dbserver.facts.channels import ENDLESS_RETRIES
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.managed.upstream import Upstream
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.nodes import INFO_SERVE, node_addresses, replica_address
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.reconciler import TopologyReconciler
-from kingbus_node.failover.repoint import Repointer, addresses_to_try, repoint
+from kingbus_node.failover.switching.repoint import Repointer, addresses_to_try, repoint
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util import runtime
@@ -149,7 +149,7 @@ def test_replica_is_repointed_within_a_second_only_if_its_node_stays_down(monkey
         tried.append(runtime.monotonic())
         raise CommandRejected("it reaches no node")
 
-    monkeypatch.setattr("kingbus_node.failover.repoint.repoint", fail)
+    monkeypatch.setattr("kingbus_node.failover.switching.repoint.repoint", fail)
     for number, letter in enumerate(rounds):
         monkeypatch.setattr(runtime, "monotonic", lambda now=number / 2: now)
         leader.members[1] = member("n1", reachable=letter == "u")
@@ -218,7 +218,7 @@ def test_candidate_that_a_failover_waits_for_can_be_chosen_in_the_round_that_rep
     def poll_meanwhile(_seconds):
         leader._monitor.polls[DB2] = replace(observation({DB2: replica_status()}).poll(DB2), at=runtime.monotonic())
 
-    monkeypatch.setattr("kingbus_node.failover.repoint.repoint", lambda *_, **__: None)
+    monkeypatch.setattr("kingbus_node.failover.switching.repoint.repoint", lambda *_, **__: None)
     monkeypatch.setattr(runtime, "sleep", poll_meanwhile)
     Repointer(leader).check(leader.term, leader.observe(), DB2, leader.server.status, urgent=False)
     assert leader.observe().promotable() == [DB2]
@@ -235,7 +235,7 @@ def test_new_leader_repoints_a_candidate_at_once_unless_a_promotion_may_be_chang
     leader.outdate = lambda _endpoint: None  # or it would wait for the next poll
     tried = []
     monkeypatch.setattr(
-        "kingbus_node.failover.repoint.repoint", lambda _topology, _term, at, *_, **__: tried.append(at)
+        "kingbus_node.failover.switching.repoint.repoint", lambda _topology, _term, at, *_, **__: tried.append(at)
     )
     TopologyReconciler(leader, leader.ingest, None).repoint_for_failover(leader.term)
     assert tried == repointed

@@ -4,8 +4,8 @@ import pytest
 from unit.failover.leader import Leader
 from unit.failover.observations import DB1, DB2, DB3, UUID2, WRITABLE, replica_status, source_status
 
-from kingbus_node.failover.promotion import Progress, PromotionRunner
 from kingbus_node.failover.reconciler import TopologyReconciler
+from kingbus_node.failover.switching.promotion import Progress, PromotionRunner
 from kingbus_node.store.metadata import Boot, KnownSource, Metadata, Promotion
 from kingbus_node.util.errors import CommandRejected
 

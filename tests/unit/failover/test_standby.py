@@ -30,15 +30,9 @@ from kingbus_node.dbserver.external_writers import Replication, Writers
 from kingbus_node.dbserver.facts.gtids import ServerGtids
 from kingbus_node.dbserver.facts.identity import ServerIdentity
 from kingbus_node.dbserver.markers import Mark
-from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.decisions import skipping_replicas
-from kingbus_node.failover.external_poll import ExternalPoll
-from kingbus_node.failover.lost_region import errant_in_log, has_taken_over, rewound_servers
-from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.protection import mark_remedy, rebuild_command
-from kingbus_node.failover.purge_decisions import Hold, why_held
-from kingbus_node.failover.rejoin_decisions import decide_rejoin
-from kingbus_node.failover.standby import (
+from kingbus_node.failover.external.lost_region import errant_in_log, has_taken_over, rewound_servers
+from kingbus_node.failover.external.standby import (
     choose_target,
     event_changes,
     refuses_all_writes,
@@ -47,6 +41,12 @@ from kingbus_node.failover.standby import (
     takeover_warnings,
     why_writes_go_on,
 )
+from kingbus_node.failover.polling.applied_lag import AppliedLag
+from kingbus_node.failover.polling.external_poll import ExternalPoll
+from kingbus_node.failover.polling.monitor import LastPoll
+from kingbus_node.failover.protection import mark_remedy, rebuild_command
+from kingbus_node.failover.purge_decisions import Hold, why_held
+from kingbus_node.failover.rejoin_decisions import decide_rejoin
 from kingbus_node.failover.state import is_primary
 from kingbus_node.source import settings
 from kingbus_node.store.cluster_role import ClusterRole, Role

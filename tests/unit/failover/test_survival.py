@@ -17,9 +17,9 @@ from unit.failover.observations import (
 from kingbus_node.api.placement import PlacedMember
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.schema import PlacementSettings
-from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.placement import placement
-from kingbus_node.failover.survival import Duty, Participant, judge
+from kingbus_node.failover.polling.monitor import LastPoll
+from kingbus_node.failover.sites.placement import placement
+from kingbus_node.failover.sites.survival import Duty, Participant, judge
 
 
 def placed(voters, servers="", mode="automatic", down=""):

@@ -21,11 +21,11 @@ from unit.failover.observations import (
 )
 
 from kingbus_node.dbserver.errors import Disconnected, Refused
-from kingbus_node.failover.automatic import AutomaticFailover
-from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.promotion import PromotionRunner
+from kingbus_node.failover.detection.automatic import AutomaticFailover
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.reconciler import TopologyReconciler
-from kingbus_node.failover.rejoin import check_rejoin
+from kingbus_node.failover.switching.promotion import PromotionRunner
+from kingbus_node.failover.switching.rejoin import check_rejoin
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.store.metadata import KnownSource, Metadata, Promotion
 from kingbus_node.util.errors import CommandRejected
@@ -130,16 +130,16 @@ def test_poll_of_a_replica_that_is_ahead_is_dropped_if_another_node_may_lead(dou
 @pytest.mark.parametrize(("replica", "is_refused"), [(DB2, True), (DB3, False)])
 def test_rebuild_does_not_count_on_the_channel_that_it_deletes(monkeypatch, replica, is_refused):
     """Otherwise it would fail for lack of an account after it has replaced the data."""
-    monkeypatch.setattr("kingbus_node.failover.rejoin.plaintext_password", lambda *_: "secret")
-    monkeypatch.setattr("kingbus_node.failover.rejoin.source_identity", lambda _: f"uuid:{UUID1}")
+    monkeypatch.setattr("kingbus_node.failover.switching.rejoin.plaintext_password", lambda *_: "secret")
+    monkeypatch.setattr("kingbus_node.failover.switching.rejoin.source_identity", lambda _: f"uuid:{UUID1}")
     status = replica_status()
     check = check_rejoin(Leader({replica: status}), DB2, status.identity.key, "2")
     assert (bool(check.obstacle), not check.statements) == (is_refused, is_refused)
 
 
 def test_statements_for_a_mysql_that_cannot_be_polled_are_valid_on_8_4(monkeypatch):
-    monkeypatch.setattr("kingbus_node.failover.rejoin.plaintext_password", lambda *_: "secret")
-    monkeypatch.setattr("kingbus_node.failover.rejoin.source_identity", lambda _: f"uuid:{UUID1}")
+    monkeypatch.setattr("kingbus_node.failover.switching.rejoin.plaintext_password", lambda *_: "secret")
+    monkeypatch.setattr("kingbus_node.failover.switching.rejoin.source_identity", lambda _: f"uuid:{UUID1}")
     leader = Leader({}, metadata={"upstream": ["n1", 3306, "repl", False]})
     stop, change, start = check_rejoin(leader, DB2, MYSQL.identity.key, "2").statements
     assert (stop, start) == ("STOP REPLICA", "START REPLICA")

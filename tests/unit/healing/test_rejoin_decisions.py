@@ -33,8 +33,8 @@ from kingbus_node.dbserver.managed.upstream import Receiver
 from kingbus_node.dbserver.markers import Mark
 from kingbus_node.failover.drain import Drainer
 from kingbus_node.failover.history import close_rejoin, open_rejoins
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import protection, rewind_first, server_health
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.rejoin_decisions import RejoinAction, after_failure, decide_rejoin
 from kingbus_node.healing import rewind_process
 from kingbus_node.healing.rewind_process import RewindProcess

@@ -11,7 +11,7 @@ from unit.operator.model import Model, desired
 from unit.operator.statuses import condition, status_of
 
 from kingbus_node.api.placement import Place, PlacedMember
-from kingbus_node.failover.survival import Duty, Participant, judge
+from kingbus_node.failover.sites.survival import Duty, Participant, judge
 from kingbus_node.util.typed_json import encode
 from kingbus_operator.kube.client import ApiError
 from kingbus_operator.kube.node_status import node_view

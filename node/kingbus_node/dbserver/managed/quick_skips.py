@@ -80,7 +80,8 @@ class SkipReader:
         failures = _read_failures(server) - self._known_failures
         passed = {one for one in failures if gtids.executed.covers(GtidSet.parse(one.gtid))}
         self._known_failures |= passed
-        if upstream.applier_error:  # `failover.failed_transactions` follows this error, at which many workers can fail
+        # `failover.drift.failed_transactions` follows this error, at which many workers can fail.
+        if upstream.applier_error:
             self._known_failures |= failures
         return max(passed).gtid if passed else ""
 

@@ -51,7 +51,7 @@ class LeaderRequests(Protocol):
     def check(self, identity: ServerIdentity) -> RejoinCheck: ...
 
     def rejoin(self, *, provisioning: bool) -> None:
-        """See `failover.rejoin.rejoin_server`."""
+        """See `failover.switching.rejoin.rejoin_server`."""
 
     def locate(self, gtid: str) -> tuple[int, int] | None:
         """See `Locate`."""

@@ -6,13 +6,13 @@ from typing import Final
 from kingbus_node.api.standby import Takeover
 from kingbus_node.dbserver.dialect import Dialect
 from kingbus_node.dbserver.external_source import External, ExternalServer, way_back_statements
-from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.protection import OTHER_CLUSTERS_SOURCE, against_options, rebuild_command
-from kingbus_node.failover.standby import (
+from kingbus_node.failover.external.standby import (
     HAND_OVER_THERE,
     read_only_statement,
     refuses_all_writes,
 )
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.protection import OTHER_CLUSTERS_SOURCE, against_options, rebuild_command
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest

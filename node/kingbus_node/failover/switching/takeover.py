@@ -12,12 +12,9 @@ from kingbus_node.api.standby import TakeoverResult
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.external_source import ExternalServer
-from kingbus_node.failover.external_watch import first_external, poll_external, record_external_behaviour
-from kingbus_node.failover.next_steps import MOVE_PAGE, steps_after_takeover
-from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.promotion import RequestPromotion, RunPromotion
-from kingbus_node.failover.same_behaviour import check_behaviour
-from kingbus_node.failover.standby import (
+from kingbus_node.failover.external.external_watch import first_external, poll_external, record_external_behaviour
+from kingbus_node.failover.external.next_steps import MOVE_PAGE, steps_after_takeover
+from kingbus_node.failover.external.standby import (
     choose_target,
     describe_unreachable,
     lag_obstacles,
@@ -26,7 +23,10 @@ from kingbus_node.failover.standby import (
     takeover_warnings,
     why_writes_go_on,
 )
-from kingbus_node.failover.steps import TAKEOVER_STAGES
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.switching.promotion import RequestPromotion, RunPromotion
+from kingbus_node.failover.switching.same_behaviour import check_behaviour
+from kingbus_node.failover.switching.steps import TAKEOVER_STAGES
 from kingbus_node.failover.topology import Topology
 from kingbus_node.store.metadata import Promotion
 from kingbus_node.util import runtime

@@ -1,4 +1,4 @@
-"""Transfers the leadership to the source's zone when `failover.leader_zone` says so, in every failover mode."""
+"""Transfers the leadership to the source's zone when `failover.sites.leader_zone` says so, in every failover mode."""
 
 import contextlib
 import logging
@@ -10,7 +10,8 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.dbserver.errors import ServerError
-from kingbus_node.failover.leader_zone import (
+from kingbus_node.failover.rounds import repeating
+from kingbus_node.failover.sites.leader_zone import (
     is_calm,
     nearer_voters,
     node_zone,
@@ -18,7 +19,6 @@ from kingbus_node.failover.leader_zone import (
     source_zone,
     with_attempt,
 )
-from kingbus_node.failover.rounds import repeating
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import CommandLock

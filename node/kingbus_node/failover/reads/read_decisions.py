@@ -2,17 +2,17 @@
 
 A replica joins the route only on proof that it is good, and leaves it only on proof that it is not. So neither an
 election, nor one failed poll, nor the loss of its node removes it, and a lag near the limit does not make it flap.
-The exception is a source that stays silent, because nothing then bounds the lag: see `failover.log_lag`.
+The exception is a source that stays silent, because nothing then bounds the lag: see `failover.reads.log_lag`.
 """
 
 from typing import Final
 
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import STOPPED, Receiver
-from kingbus_node.failover.log_lag import is_source_silent_too_long, log_lag
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.observation import Observation, may_change
+from kingbus_node.failover.polling.monitor import LastPoll
 from kingbus_node.failover.protection import UNFINISHED, is_repointing, why_marked, why_not_replica
+from kingbus_node.failover.reads.log_lag import is_source_silent_too_long, log_lag
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.metadata import ReadServer
 from kingbus_node.util.addresses import Address

@@ -17,8 +17,8 @@ from kingbus_node.dbserver.errors import ServerError, StillStopping
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
-from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.polling.monitor import unapplied_gtids
 from kingbus_node.failover.protection import is_repointing
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import own_upstream

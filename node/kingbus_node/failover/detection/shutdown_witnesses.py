@@ -1,7 +1,7 @@
 """Asks the other voters whether they have seen the source shut down, before a failover relies on its protection.
 
-Each voter watches the source (`failover.source_watch`). The leader may have missed the shutdown, as when it has just
-restarted together with the source's host.
+Each voter watches the source (`failover.detection.source_watch`). The leader may have missed the shutdown, as when it
+has just restarted together with the source's host.
 """
 
 from concurrent.futures import Future

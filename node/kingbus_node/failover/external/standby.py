@@ -21,11 +21,11 @@ from kingbus_node.dbserver.external_source import External, ExternalCluster, Ext
 from kingbus_node.dbserver.external_writers import Replication, Writers
 from kingbus_node.failover.choice import catch_up_seconds
 from kingbus_node.failover.decisions import requested_target
-from kingbus_node.failover.log_lag import log_lag
-from kingbus_node.failover.lost_region import discard_advice, errant_in_log
-from kingbus_node.failover.monitor import MAX_LAG
+from kingbus_node.failover.external.lost_region import discard_advice, errant_in_log
 from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.polling.monitor import MAX_LAG
 from kingbus_node.failover.protection import why_no_failover
+from kingbus_node.failover.reads.log_lag import log_lag
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.cluster_role import Role, has_own_source_in_log
 from kingbus_node.store.metadata import Changes, Metadata

@@ -18,25 +18,25 @@ from kingbus_node.dbserver.facts.drain import describe_drained, undrain_advice
 from kingbus_node.dbserver.managed.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer, ServerDrained
 from kingbus_node.dbserver.managed.requirements import FLUSH_AT_COMMIT
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.failover.behaviour_watch import BehaviourPoll
-from kingbus_node.failover.blocked_applier import BlockedApplier
-from kingbus_node.failover.end_of_writes import EndOfWrites
+from kingbus_node.failover.detection.shutdown_witnesses import ShutdownWitnesses
+from kingbus_node.failover.external.end_of_writes import EndOfWrites
+from kingbus_node.failover.external.lost_region import without_unrewound
 from kingbus_node.failover.faults import Fault, Kind, source_fault
 from kingbus_node.failover.history import announce_failover
-from kingbus_node.failover.lost_region import without_unrewound
-from kingbus_node.failover.monitor import unapplied_gtids
+from kingbus_node.failover.polling.behaviour_watch import BehaviourPoll
+from kingbus_node.failover.polling.monitor import unapplied_gtids
 from kingbus_node.failover.protection import describe_errant, is_repointing, why_not_replica
-from kingbus_node.failover.rejoin import rejoin_server
-from kingbus_node.failover.repoint import Repointer, mark_repointing
-from kingbus_node.failover.same_behaviour import (
+from kingbus_node.failover.state import closing_route, event_metadata
+from kingbus_node.failover.switching.blocked_applier import BlockedApplier
+from kingbus_node.failover.switching.rejoin import rejoin_server
+from kingbus_node.failover.switching.repoint import Repointer, mark_repointing
+from kingbus_node.failover.switching.same_behaviour import (
     check_behaviour,
     lacks_settings,
     record_source_behaviour,
     restore_settings,
 )
-from kingbus_node.failover.shutdown_witnesses import ShutdownWitnesses
-from kingbus_node.failover.state import closing_route, event_metadata
-from kingbus_node.failover.steps import Stage
+from kingbus_node.failover.switching.steps import Stage
 from kingbus_node.failover.topology import Topology, with_drained, with_known_source, with_protected
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection

@@ -19,8 +19,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.polling.monitor import unapplied_gtids
 from kingbus_node.util.addresses import Address
 
 _CONFIRMATION: Final = 2.0  # seconds between steps 2 and 3. A poll does not read its list and its counter at once

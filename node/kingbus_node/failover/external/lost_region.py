@@ -16,8 +16,8 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.dbserver.comparison.compare import compare
 from kingbus_node.dbserver.comparison.rewinding import LogHistory
 from kingbus_node.dbserver.external_source import External, ExternalCluster
-from kingbus_node.failover.monitor import unapplied_gtids
 from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.polling.monitor import unapplied_gtids
 from kingbus_node.store.cluster_role import Role, has_own_source_in_log
 from kingbus_node.store.metadata import Changes, Metadata, Unrewound
 from kingbus_node.util.addresses import Address

@@ -14,8 +14,8 @@ from kingbus_node.dbserver.errors import ServerError
 from kingbus_node.dbserver.events import list_events
 from kingbus_node.dbserver.external_source import External, ExternalCluster, ExternalServer
 from kingbus_node.dbserver.external_writers import Replication
-from kingbus_node.failover.external_watch import ask_external
-from kingbus_node.failover.lost_region import (
+from kingbus_node.failover.external.external_watch import ask_external
+from kingbus_node.failover.external.lost_region import (
     discard_advice,
     errant_in_log,
     has_taken_over,
@@ -23,13 +23,13 @@ from kingbus_node.failover.lost_region import (
     still_applying,
     with_unrewound,
 )
-from kingbus_node.failover.next_steps import MOVE_PAGE, rebuild_steps, rewind_steps
-from kingbus_node.failover.observation import Observation
-from kingbus_node.failover.promotion import RunPromotion
-from kingbus_node.failover.standby import (
+from kingbus_node.failover.external.next_steps import MOVE_PAGE, rebuild_steps, rewind_steps
+from kingbus_node.failover.external.standby import (
     TAKE_OVER_THERE,
 )
-from kingbus_node.failover.steps import HAND_OVER_STAGES
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.switching.promotion import RunPromotion
+from kingbus_node.failover.switching.steps import HAND_OVER_STAGES
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.store.cluster_role import Role, has_own_source_in_log

@@ -18,14 +18,14 @@ from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Receiver, Upstream
 from kingbus_node.dbserver.parallel_apply import describe_serial
 from kingbus_node.dbserver.parallel_change import plan_set_up
-from kingbus_node.failover.dry_run import recorded_statements
 from kingbus_node.failover.history import close_rejoin, lost_by_promotion
 from kingbus_node.failover.logins import stale_login
-from kingbus_node.failover.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.parallel_hazards import source_log
+from kingbus_node.failover.polling.monitor import LastPoll, unapplied_gtids
 from kingbus_node.failover.protection import END_TEMPORARY_TABLES, describe_errant, source_identities, why_not_replica
-from kingbus_node.failover.repoint import await_connected, repoint
+from kingbus_node.failover.switching.dry_run import recorded_statements
+from kingbus_node.failover.switching.repoint import await_connected, repoint
 from kingbus_node.failover.topology import Topology
 from kingbus_node.serve.users import plaintext_password
 from kingbus_node.source.metadata import source_identity

@@ -22,13 +22,13 @@ from kingbus_node.dbserver.managed.lost_accounts import IF_ACCOUNTS_ARE_LOST, Vi
 from kingbus_node.dbserver.managed.requirements import RunByOthers
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.worker_deadlocks import ApplierKeeper
-from kingbus_node.failover.applied_lag import AppliedLag, LagMeter
-from kingbus_node.failover.backlog import Backlog, BacklogMeter
-from kingbus_node.failover.behaviour_watch import BehaviourPoll, BehaviourWatch
-from kingbus_node.failover.connections import Connections
-from kingbus_node.failover.fence_watch import FencePoll, FenceWatch
-from kingbus_node.failover.max_connections import ConnectionLimit
-from kingbus_node.failover.unused_domains import DomainFinder, UnusedDomains
+from kingbus_node.failover.polling.applied_lag import AppliedLag, LagMeter
+from kingbus_node.failover.polling.backlog import Backlog, BacklogMeter
+from kingbus_node.failover.polling.behaviour_watch import BehaviourPoll, BehaviourWatch
+from kingbus_node.failover.polling.connections import Connections
+from kingbus_node.failover.polling.fence_watch import FencePoll, FenceWatch
+from kingbus_node.failover.polling.max_connections import ConnectionLimit
+from kingbus_node.failover.polling.unused_domains import DomainFinder, UnusedDomains
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.settings import poller_must_reconnect
 from kingbus_node.store.log import Log

@@ -18,9 +18,9 @@ from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt, replica_id
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.proofs import find_proof, read_proofs
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.failover.failed_transactions import FailureWatch
-from kingbus_node.failover.lost_region import rewound_servers, without_unrewound
-from kingbus_node.failover.missing_databases import MissingDatabases
+from kingbus_node.failover.drift.failed_transactions import FailureWatch
+from kingbus_node.failover.drift.missing_databases import MissingDatabases
+from kingbus_node.failover.external.lost_region import rewound_servers, without_unrewound
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.parallel_hazards import open_statements
 from kingbus_node.failover.proof import ComparisonAttempt

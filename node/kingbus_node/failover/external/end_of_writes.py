@@ -1,4 +1,4 @@
-"""The steps of a takeover that stand in for fencing the old source. `failover.standby` has the rules."""
+"""The steps of a takeover that stand in for fencing the old source. `failover.external.standby` has the rules."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -7,8 +7,8 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.dbserver.client.connection import ServerConnection
 from kingbus_node.dbserver.errors import ServerError, Unanswered
 from kingbus_node.dbserver.external_source import External, ExternalServer, has_commits_after
-from kingbus_node.failover.external_watch import first_external, poll_external, record_external_behaviour
-from kingbus_node.failover.standby import (
+from kingbus_node.failover.external.external_watch import first_external, poll_external, record_external_behaviour
+from kingbus_node.failover.external.standby import (
     QUIET_SECONDS,
     describe_unreachable,
     event_changes,

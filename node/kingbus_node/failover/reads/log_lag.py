@@ -6,8 +6,8 @@ source's commits. But an administrator can turn semi-sync off, and does so when 
 
 from typing import Final
 
-from kingbus_node.failover.applied_lag import AppliedLag
 from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.polling.applied_lag import AppliedLag
 
 _NO_LAG: Final = AppliedLag(0.0, 0.0)
 _UNKNOWN: Final = AppliedLag()

@@ -25,12 +25,12 @@ from kingbus_node.dbserver.external_source import (
 )
 from kingbus_node.dbserver.external_writers import Replication
 from kingbus_node.dbserver.queries import Queries
-from kingbus_node.failover.applied_lag import LagMeter
-from kingbus_node.failover.behaviour_watch import READ_INTERVAL
-from kingbus_node.failover.external_poll import ExternalPoll
-from kingbus_node.failover.monitor import log_lacks
+from kingbus_node.failover.external.standby import event_changes, may_take_source_back, standby_status
+from kingbus_node.failover.polling.applied_lag import LagMeter
+from kingbus_node.failover.polling.behaviour_watch import READ_INTERVAL
+from kingbus_node.failover.polling.external_poll import ExternalPoll
+from kingbus_node.failover.polling.monitor import log_lacks
 from kingbus_node.failover.rounds import repeating
-from kingbus_node.failover.standby import event_changes, may_take_source_back, standby_status
 from kingbus_node.failover.topology import Topology
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util import runtime

@@ -1,7 +1,7 @@
 """Finds out whether a majority of the voters gets no packet from the source's host, for ``host_down_after``.
 
-Each voter measures that all the time (`failover.source_watch`), so the leader's question is answered at once, and a new
-leader has no timeout to wait for.
+Each voter measures that all the time (`failover.detection.source_watch`), so the leader's question is answered at once,
+and a new leader has no timeout to wait for.
 """
 
 import contextlib
@@ -13,9 +13,9 @@ from typing import Final
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.members import MemberStatus
+from kingbus_node.failover.detection.source_watch import SourceWatch
 from kingbus_node.failover.outage import HostSilence
 from kingbus_node.failover.rounds import repeating
-from kingbus_node.failover.source_watch import SourceWatch
 from kingbus_node.failover.topology import Topology
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.threads import in_thread

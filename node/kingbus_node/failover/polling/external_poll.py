@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 
 from kingbus_node.dbserver.external_source import External
-from kingbus_node.failover.applied_lag import AppliedLag
+from kingbus_node.failover.polling.applied_lag import AppliedLag
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,10 +6,10 @@ from dataclasses import replace
 from kingbus_node.api.placement import PlacedMember, Placement
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.failover.faults import failover_obstacle
-from kingbus_node.failover.hosts import Evidence, find_hosts, node_evidence, server_evidence
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.places import stated_place
-from kingbus_node.failover.survival import Duty, Participant, judge
+from kingbus_node.failover.sites.hosts import Evidence, find_hosts, node_evidence, server_evidence
+from kingbus_node.failover.sites.survival import Duty, Participant, judge
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.standalone import NO_ADDRESS
 

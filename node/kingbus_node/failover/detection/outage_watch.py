@@ -26,9 +26,9 @@ from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.managed.mysql import USUAL_PROBE_SECONDS
 from kingbus_node.dbserver.same_server import read_key_like
 from kingbus_node.failover.faults import crash_wait_left, is_gone, may_be_host_down, probing_candidate
-from kingbus_node.failover.monitor import OVERDUE, lost_gtids
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outage import Found, Outage
+from kingbus_node.failover.polling.monitor import OVERDUE, lost_gtids
 from kingbus_node.failover.rounds import repeating
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager

@@ -12,7 +12,7 @@ from kingbus_node.dbserver.managed.connect import managed_server
 from kingbus_node.dbserver.managed.status import PolledServer
 from kingbus_node.dbserver.managed.upstream import Upstream
 from kingbus_node.dbserver.queries import Queries, Row
-from kingbus_node.failover.steps import PROMOTION_STAGES, Stage
+from kingbus_node.failover.switching.steps import PROMOTION_STAGES, Stage
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import borrowed
 from kingbus_node.util import runtime

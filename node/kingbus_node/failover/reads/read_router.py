@@ -5,8 +5,8 @@ import logging
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
-from kingbus_node.failover.read_capacity import full_readers
-from kingbus_node.failover.read_decisions import briefly_polled, decide_readers, why_no_reads
+from kingbus_node.failover.reads.read_capacity import full_readers
+from kingbus_node.failover.reads.read_decisions import briefly_polled, decide_readers, why_no_reads
 from kingbus_node.failover.rounds import repeating
 from kingbus_node.failover.topology import Topology
 from kingbus_node.store.metadata import Metadata, ReadRoute

@@ -13,7 +13,8 @@ from kingbus_node.dbserver.errors import QueryError
 from kingbus_node.dbserver.facts.access import AccessMode
 from kingbus_node.dbserver.managed.base import ManagedServer
 from kingbus_node.dbserver.managed.status import PolledServer
-from kingbus_node.failover.behaviour_watch import (
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.polling.behaviour_watch import (
     BehaviourPoll,
     carry,
     carry_and_poll,
@@ -21,7 +22,6 @@ from kingbus_node.failover.behaviour_watch import (
     poll_behaviour,
     settable_differences,
 )
-from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.proof import describe_refusals
 from kingbus_node.failover.topology import Topology
 from kingbus_node.store.metadata import Changes, Metadata
