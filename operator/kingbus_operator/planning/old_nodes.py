@@ -8,6 +8,7 @@ from typing import Final
 
 from kingbus_node.util.last_release import OLDEST, is_too_old
 from kingbus_node.util.problems import Problem
+from kingbus_node.util.suggestions import shell_words
 from kingbus_operator.planning.observed import Desired, Observed
 from kingbus_operator.planning.updates import approval_command
 
@@ -24,7 +25,7 @@ def old_nodes_problem(desired: Desired, observed: Observed) -> Problem | None:
         return None
     oldest = ".".join(map(str, OLDEST))
     summary = f"the operator does not change this cluster, because Kingbus is older than {oldest} in {', '.join(old)}"
-    stop = f"kubectl scale statefulset {cluster.name} -n {cluster.namespace} --replicas=0"
+    stop = shell_words("kubectl", "scale", "statefulset", cluster.name, "-n", cluster.namespace, "--replicas=0")
     first = "Run" if cluster.spec.image is None else "Remove spec.image. Then run"
     advice = (
         f"{first} `{approval_command(desired)} && {stop}`. All pods stop, and start again on their volumes with "

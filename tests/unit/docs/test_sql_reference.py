@@ -90,7 +90,8 @@ These variables describe the node instead:
 ### Variables about the served files
 
 These describe the cluster's files, with or without pass-through. A node reports its own
-[retention settings](configuration.md#storage), so give all nodes the same.
+[retention settings](configuration.md#storage), so give all nodes the same. `binlog_encryption` and `encrypt_binlog` are
+the source's, so that a cluster which follows this one protects the rows too.
 
 | variable | value |
 |---|---|

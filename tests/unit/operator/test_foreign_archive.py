@@ -8,6 +8,9 @@ from unit.operator.model import Model, desired, running
 from unit.operator.specs import ARCHIVE, BACKUPS
 from unit.operator.statuses import status_of, with_archive
 
+from kingbus_node.api.typed_messages import encode_messages
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.actions import BootstrapCluster
 from kingbus_operator.planning.observed import dig
@@ -31,7 +34,7 @@ def test_continue_archive_restarts_no_pod():
 
 
 def test_foreign_archive_degrades_the_cluster_with_a_warning_and_the_plugins_commands():
-    said = {"url": "s3://b", "foreign": ["e1cd"], "choices": "Run `kingbus restore`"}
+    said = {"url": "s3://b", "foreign": ["e1cd"], "choices": encode_messages(Message("Run ", suggest("restore")))}
     world = running()
     before = status_of(world)
     after = status_of(world, with_archive(world, node_view({"role": "leader", "archive": said}, {}).archive))

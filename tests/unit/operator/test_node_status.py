@@ -73,9 +73,8 @@ def test_lists_and_texts_are_limited():
     assert (len(view.servers[0].problem), len(view.reasons[0]), len(view.leader)) == (600, 1000, 8192)
 
 
-@pytest.mark.parametrize("as_sent", [encode_messages, str], ids=["this release", "older release"])
-def test_advice_about_a_rejoin_is_spelt_for_the_plugin(as_sent):
-    advice = as_sent(Message("Run ", suggest("source rejoin", "db:3306", "--rebuild")))
+def test_advice_about_a_rejoin_is_spelt_for_the_plugin():
+    advice = encode_messages(Message("Run ", suggest("source rejoin", "db:3306", "--rebuild")))
     server = encode(SERVER) | {"rejoin": {"state": "refused", "promotion": 2, "advice": advice}}
     view = node_view(RESPONSE | {"servers": [server]}, {})
     assert view.rejoins[0].advice == "Run `kubectl kingbus source rejoin db:3306 --rebuild`"

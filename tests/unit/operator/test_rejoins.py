@@ -2,6 +2,9 @@
 
 from unit.operator.model import spec
 
+from kingbus_node.api.typed_messages import encode_messages
+from kingbus_node.util.problems import Message
+from kingbus_node.util.suggestions import suggest
 from kingbus_operator.api.status import Status
 from kingbus_operator.kube.node_status import node_view
 from kingbus_operator.planning.rejoins import rejoin_status
@@ -44,7 +47,8 @@ def test_rewind_is_reported_once_through_elections():
 
 
 def test_each_attempt_is_reported_with_its_outcome():
-    refused = leader("refused", 3, reason="it has DDL", advice="Run `kingbus source rejoin db:3306 --rebuild`.")
+    advice = Message("Run ", suggest("source rejoin", "db:3306", "--rebuild"), ".")
+    refused = leader("refused", 3, reason="it has DDL", advice=encode_messages(advice))
     assert emitted(
         leader("rejoined", 1), leader("rejoined", 2), leader("failed", 3), refused, refused, leader("left", 3)
     ) == [
