@@ -25,10 +25,10 @@ def old_nodes_problem(desired: Desired, observed: Observed) -> Problem | None:
         return None
     oldest = ".".join(map(str, OLDEST))
     summary = f"the operator does not change this cluster, because Kingbus is older than {oldest} in {', '.join(old)}"
-    stop = shell_words("kubectl", "scale", "statefulset", cluster.name, "-n", cluster.namespace, "--replicas=0")
     first = "Run" if cluster.spec.image is None else "Remove spec.image. Then run"
     advice = (
-        f"{first} `{approval_command(desired)} && {stop}`. All pods stop, and start again on their volumes with "
+        f"{first} `{approval_command(desired)} && kubectl scale statefulset {shell_words(cluster.name)} "
+        f"-n {shell_words(cluster.namespace)} --replicas=0`. All pods stop, and start again on their volumes with "
         f"{desired.image}. Commits with semi-sync wait meanwhile"
     )
     return Problem(NODES_TOO_OLD, summary, advice=advice)
