@@ -2,36 +2,23 @@
 so none may hold a secret.
 """
 
-import json
 from typing import Annotated
 
-from aiohttp import web
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError, field_validator
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, field_validator
 
-from kingbus_node.admin.content_encoding import read_content
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.store.entry import Json
-from kingbus_node.util import audit
 from kingbus_node.util.addresses import MYSQL_PORT, RAFT_PORT, with_port
-from kingbus_node.util.errors import CommandRejected, Rejection
-from kingbus_node.util.validation import explain
 
 
-class _Body(BaseModel):
+class Body(BaseModel):
+    """The base of all request bodies."""
+
     model_config = ConfigDict(extra="forbid", frozen=True, defer_build=True)
 
 
 _NodeAddress = Annotated[str, AfterValidator(lambda text: with_port(text, RAFT_PORT))]
 _ServerAddress = Annotated[str, AfterValidator(lambda text: with_port(text, MYSQL_PORT))]
-
-_PATTERNS = {
-    "cluster_id": "1 to 64 letters, digits or dashes",
-    "archive": "1 to 64 letters, digits or dashes",
-    "id": "12 hexadecimal digits",
-    "disk": "the node's incarnation, up to 19 digits (disk in GET /v1/status)",
-    "segment": "the name of a segment file, such as 00000000000000000001.log",
-}
-"""The fields' regular expressions in words, for error messages."""
 
 
 def _former_flag(current: str) -> bool:
@@ -39,7 +26,7 @@ def _former_flag(current: str) -> bool:
     return Field(default=False, description=f"The former name of `{current}`.", json_schema_extra={"deprecated": True})
 
 
-class BootstrapRequest(_Body):
+class BootstrapRequest(Body):
     """A request to bootstrap a cluster on this node. With a ``cluster_id`` it is safe to retry."""
 
     cluster_id: str | None = Field(
@@ -75,7 +62,7 @@ class BootstrapRequest(_Body):
         return value
 
 
-class NewMember(_Body):
+class NewMember(Body):
     """A node to add to the cluster. It receives the log first, and votes once it has caught up."""
 
     address: _NodeAddress = Field(description="The node's `raft.advertise`, as HOST:PORT.")
@@ -86,20 +73,20 @@ class NewMember(_Body):
     priority: int = Field(default=0, ge=-1000, le=1000, description="The highest priority is preferred as leader.")
 
 
-class Transfer(_Body):
+class Transfer(Body):
     """A request to transfer leadership."""
 
     to: str | None = Field(default=None, description="The new leader's name; null chooses the best follower.")
 
 
-class ReportedPlace(_Body):
+class ReportedPlace(Body):
     """Where a node or a server runs."""
 
     host: str = Field(default="", max_length=253, description="The name of its machine; empty if that is not known.")
     zone: str = Field(default="", max_length=253, description="The name of its zone; empty if that is not known.")
 
 
-class PlacementRequest(_Body):
+class PlacementRequest(Body):
     """The places of the nodes and the managed servers, as the operator sees them. They replace the earlier ones."""
 
     places: dict[Annotated[str, Field(min_length=1, max_length=253)], ReportedPlace] = Field(
@@ -109,20 +96,20 @@ class PlacementRequest(_Body):
     )
 
 
-class SourceTls(_Body):
+class SourceTls(Body):
     """TLS settings for the connection to the source."""
 
     mode: str = Field(description="As `source.tls.mode`. It may not be weaker than in the nodes' configuration files.")
 
 
-class SourceRetry(_Body):
+class SourceRetry(Body):
     """The delays between attempts to connect to the source."""
 
     initial: float | str | None = Field(default=None, description="The first delay: seconds, or text such as 100ms.")
     max: float | str | None = Field(default=None, description="The longest delay: seconds, or text such as 10s.")
 
 
-class _SourceSettings(_Body):
+class _SourceSettings(Body):
     endpoints: list[str] | None = Field(default=None, description="HOST:PORT addresses, tried in this order.")
     flavor: str | None = Field(default=None, description="The required server type: auto, mysql or mariadb.")
     user: str | None = Field(default=None, description="The replication user on the source.")
@@ -167,7 +154,7 @@ class Switch(_SourceSettings):
     begin_anew: bool = _former_flag("reset_log")
 
 
-class Promotion(_Body):
+class Promotion(Body):
     """A request to promote a candidate to be the source."""
 
     to: _ServerAddress | None = Field(default=None, description="HOST:PORT; null chooses the best candidate.")
@@ -175,7 +162,7 @@ class Promotion(_Body):
     dry_run: bool = Field(default=False, description="Return the steps without changing anything.")
 
 
-class TakeoverRequest(_Body):
+class TakeoverRequest(Body):
     """A request to end a standby by promoting one of its servers."""
 
     to: _ServerAddress | None = Field(default=None, description="HOST:PORT; null chooses the best server.")
@@ -188,7 +175,7 @@ class TakeoverRequest(_Body):
     dry_run: bool = Field(default=False, description="Return the obstacles and the steps without changing anything.")
 
 
-class HandOverRequest(_Body):
+class HandOverRequest(Body):
     """A request to fence the source, and to make the cluster a standby of `source.standby`."""
 
     dry_run: bool = Field(default=False, description="Only check the other cluster.")
@@ -197,14 +184,14 @@ class HandOverRequest(_Body):
     )
 
 
-class DrainRequest(_Body):
+class DrainRequest(Body):
     """A request to prepare a server for its shutdown."""
 
     server: _ServerAddress = Field(description="The server's HOST:PORT.")
     undo: bool = Field(default=False, description="End the drain without a restart.")
 
 
-class RejoinRequest(_Body):
+class RejoinRequest(Body):
     """A request to make a former source a replica of the cluster."""
 
     server: _ServerAddress = Field(description="The server's HOST:PORT.")
@@ -215,7 +202,7 @@ class RejoinRequest(_Body):
     )
 
 
-class RejoinCheckRequest(_Body):
+class RejoinCheckRequest(Body):
     """A server that `kingbus source rejoin` has logged in to, in order to rewind or rebuild it."""
 
     server: _ServerAddress = Field(description="The server's HOST:PORT.")
@@ -223,7 +210,7 @@ class RejoinCheckRequest(_Body):
     server_id: int = Field(ge=0, lt=2**32, description="Its server_id.")
 
 
-class ErrantUpload(_Body):
+class ErrantUpload(Body):
     """The query parameters that describe a file of errant transactions."""
 
     id: str = Field(pattern=r"^[0-9a-f]{12}$", description="the first 12 digits of the file's SHA-256")
@@ -232,7 +219,7 @@ class ErrantUpload(_Body):
     transactions: int = Field(ge=0, lt=2**63, description="their number")
 
 
-class ComparisonRequest(_Body):
+class ComparisonRequest(Body):
     """The result of `kingbus replicas verify` on a candidate."""
 
     identity: str = Field(description="`uuid:` and its server_uuid; on MariaDB, `server_id:` and its server_id.")
@@ -244,7 +231,7 @@ class ComparisonRequest(_Body):
     )
 
 
-class PurgeRequest(_Body):
+class PurgeRequest(Body):
     """A request to purge binlog files. It needs either ``to`` or ``before``."""
 
     to: str | None = Field(default=None, description="The oldest file to keep.")
@@ -257,46 +244,9 @@ class PurgeRequest(_Body):
     )
 
 
-class RepairRequest(_Body):
+class RepairRequest(Body):
     """A request to repair a corrupt segment with a copy from another node."""
 
     segment: str = Field(
         pattern=r"^\d{20}\.log$", description="The segment's file name, as `POST /v1/verify` gives it."
     )
-
-
-async def read_body[BodyT: _Body](request: web.Request, model: type[BodyT]) -> BodyT:
-    """Parse the request body as `model`. Raises ``CommandRejected`` with 400, 415 or 422 if it is invalid."""
-    if request.content_type != "application/json":
-        # This also blocks cross-site requests: browsers send this content type only after a CORS preflight.
-        raise CommandRejected("expected a body of Content-Type: application/json", Rejection.WRONG_FORMAT)
-    content = await read_content(request)
-    try:
-        document: object = json.loads(content)
-    except (ValueError, RecursionError) as error:  # RecursionError: nested too deeply
-        raise CommandRejected(f"expected a JSON object as body: {error}", Rejection.MALFORMED) from error
-    return _validate(document, model)
-
-
-def read_query[BodyT: _Body](request: web.Request, model: type[BodyT]) -> BodyT:
-    """Parse the query parameters of a request whose body is a file. Raises ``CommandRejected`` with 422."""
-    return _validate(dict(request.query), model)
-
-
-def _validate[BodyT: _Body](document: object, model: type[BodyT]) -> BodyT:
-    try:
-        body = model.model_validate(document)
-    except ValidationError as error:
-        messages = []
-        for details in error.errors():
-            path = ".".join(map(str, details["loc"]))
-            if "retry" in details["loc"] and details["type"] in ("float_type", "string_type"):
-                # pydantic reports each alternative of a union, with the name of its type at the end of the path.
-                messages.append(f"{path.rpartition('.')[0]}: expected seconds, or a duration such as 100ms")
-            else:
-                messages.append(f"{path or 'the body'}: {explain(details, _PATTERNS.get(path))}")
-        # The original error quotes the values, which may be secrets.
-        raise CommandRejected("; ".join(dict.fromkeys(messages)), Rejection.INVALID) from None
-    if (entry := audit.current()) is not None:
-        entry.add_arguments(body.model_dump(exclude_defaults=True))
-    return body

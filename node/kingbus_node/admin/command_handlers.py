@@ -18,6 +18,7 @@ from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.peers import stranded_replicas
 from kingbus_node.admin.problems import problem
 from kingbus_node.admin.query_handlers import QueryHandlers
+from kingbus_node.admin.request_parsing import read_body, read_query
 from kingbus_node.admin.responses import json_response, typed_response
 from kingbus_node.api.binlogs import BinlogPosition, PurgeResult, RepairResult
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus
@@ -66,7 +67,7 @@ class CommandHandlers:
         return typed_response(request, BinlogPosition, position)
 
     async def init(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.BootstrapRequest)
+        body = await read_body(request, bodies.BootstrapRequest)
         forced = "force_new_cluster" if body.force_new_cluster else "from_this_log" if body.from_this_log else None
         if forced and body.model_fields_set - {"force_new_cluster", "from_this_log"}:
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, f"{forced} cannot be combined with other fields")
@@ -91,13 +92,13 @@ class CommandHandlers:
         return typed_response(request, ConfigStatus, await self._run(request, self._node.reload))
 
     async def repair(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.RepairRequest)
+        body = await read_body(request, bodies.RepairRequest)
         return typed_response(request, RepairResult, await self._run(request, lambda: self._node.repair(body.segment)))
 
     # Routes that are forwarded to the leader
 
     async def add_member(self, request: web.Request) -> web.Response:
-        new = await bodies.read_body(request, bodies.NewMember)
+        new = await read_body(request, bodies.NewMember)
         await self._run(request, lambda: self._commands.add_member(new.name, new.address, new.role, new.priority))
         return await self._queries.members(request)
 
@@ -105,7 +106,7 @@ class CommandHandlers:
         return await self._run_no_content(request, lambda: self._commands.remove_member(request.match_info["name"]))
 
     async def transfer(self, request: web.Request) -> web.Response:
-        to = (await bodies.read_body(request, bodies.Transfer)).to
+        to = (await read_body(request, bodies.Transfer)).to
 
         def transfer_and_warn() -> dict[str, str]:
             leader = self._commands.transfer(to)
@@ -115,7 +116,7 @@ class CommandHandlers:
         return web.json_response(await self._run(request, transfer_and_warn))
 
     async def set_places(self, request: web.Request) -> web.Response:
-        places = (await bodies.read_body(request, bodies.PlacementRequest)).model_dump()["places"]
+        places = (await read_body(request, bodies.PlacementRequest)).model_dump()["places"]
         return await self._run_no_content(request, lambda: self._commands.set_places(places))
 
     async def source(self, request: web.Request) -> web.Response:
@@ -123,7 +124,7 @@ class CommandHandlers:
         return typed_response(request, SourceDetails, await asyncio.to_thread(self._commands.source))
 
     async def set_source(self, request: web.Request) -> web.Response:
-        changes = (await bodies.read_body(request, bodies.SourceChanges)).changes()
+        changes = (await read_body(request, bodies.SourceChanges)).changes()
         details = await self._run(request, lambda: self._commands.set_source(changes))
         return typed_response(request, SourceDetails, details)
 
@@ -134,7 +135,7 @@ class CommandHandlers:
         return await self._run_no_content(request, self._commands.start_source)
 
     async def switch_source(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.Switch)
+        body = await read_body(request, bodies.Switch)
         reset_log = body.reset_log or body.begin_anew
         details = await self._run(
             request,
@@ -151,47 +152,45 @@ class CommandHandlers:
         return typed_response(request, Serving, await asyncio.to_thread(self._commands.serving))
 
     async def promote(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.Promotion)
-        promoted = await self._run(
-            request, lambda: self._commands.promote(body.to, accept_loss=body.accept_loss, dry_run=body.dry_run)
-        )
-        return typed_response(request, PromotionResult, promoted)
+        body = await read_body(request, bodies.Promotion)
+        return typed_response(request, PromotionResult, await self._run(request, lambda: self._commands.promote(body)))
 
     async def take_over(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.TakeoverRequest)
-        take_over = partial(self._commands.take_over, body.to, body.accept_loss, body.application_stopped, body.dry_run)
-        return typed_response(request, TakeoverResult, await self._run(request, take_over))
+        body = await read_body(request, bodies.TakeoverRequest)
+        return typed_response(request, TakeoverResult, await self._run(request, lambda: self._commands.take_over(body)))
 
     async def hand_over(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.HandOverRequest)
-        hand_over = partial(self._commands.hand_over, body.dry_run, body.accept_loss)
-        return typed_response(request, HandOverResult, await self._run(request, hand_over))
+        body = await read_body(request, bodies.HandOverRequest)
+        return typed_response(request, HandOverResult, await self._run(request, lambda: self._commands.hand_over(body)))
 
     async def drain(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.DrainRequest)
-        return typed_response(
-            request, DrainResult, await self._run(request, lambda: self._commands.drain(body.server, body.undo))
-        )
+        body = await read_body(request, bodies.DrainRequest)
+        return typed_response(request, DrainResult, await self._run(request, lambda: self._commands.drain(body)))
 
     async def rejoin(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.RejoinRequest)
+        body = await read_body(request, bodies.RejoinRequest)
         rejoin = self._commands.attach if body.provisioning else self._commands.rejoin
         return await self._run_no_content(request, lambda: rejoin(body.server))
 
     async def check_rejoin(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.RejoinCheckRequest)
+        body = await read_body(request, bodies.RejoinCheckRequest)
         check = partial(self._commands.check_rejoin, body.server, body.identity, str(body.server_id))
         return typed_response(request, RejoinCheck, await self._run(request, check))
 
     async def record_comparison(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.ComparisonRequest)
-        record = partial(self._commands.record_comparison, body.identity, body.seconds, body.equal, body.clear_mark)
-        if body.uncopied_accounts is not None:
-            record = partial(record, body.uncopied_accounts)
+        body = await read_body(request, bodies.ComparisonRequest)
+        record = partial(
+            self._commands.record_comparison,
+            body.identity,
+            body.seconds,
+            equal=body.equal,
+            clears_mark=body.clear_mark,
+            uncopied=body.uncopied_accounts,
+        )
         return await self._run_no_content(request, record)
 
     async def keep_errant(self, request: web.Request) -> web.Response:
-        about = bodies.read_query(request, bodies.ErrantUpload)
+        about = read_query(request, bodies.ErrantUpload)
         saved = SavedErrant(about.id, about.server, 0, int(time.time()), about.transactions, about.gtids, 0, None, ())
         if request.body_exists:
             if (request.content_length or MAX_ERRANT_BYTES + 1) > MAX_ERRANT_BYTES:
@@ -212,7 +211,7 @@ class CommandHandlers:
         return await self._run_no_content(request, lambda: self._commands.forget_filtered(request.match_info["id"]))
 
     async def purge(self, request: web.Request) -> web.Response:
-        body = await bodies.read_body(request, bodies.PurgeRequest)
+        body = await read_body(request, bodies.PurgeRequest)
         if (body.to is None) == (body.before is None):
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "expected one of to and before")
         if body.keep_archived:

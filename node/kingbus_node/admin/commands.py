@@ -10,8 +10,11 @@ from dataclasses import replace
 from functools import wraps
 from inspect import signature
 from types import MethodType
-from typing import Concatenate, Final, cast
+from typing import Concatenate, Final, cast, get_type_hints
 
+from pydantic import BaseModel
+
+from kingbus_node.admin import bodies
 from kingbus_node.api.failover import DrainResult, Primary, PromotionResult, RejoinCheck, SavedErrant
 from kingbus_node.api.placement import Place
 from kingbus_node.api.replicas import Serving, UserFilter
@@ -46,6 +49,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Changes, Metadata, StoredSettings
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.last_release import ARGUMENTS_BY_POSITION
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.tokens import TokenError, TokenFile
@@ -63,6 +67,7 @@ _CONNECT_WAIT: Final = 5.0
 _POLL_INTERVAL: Final = 0.05
 
 type _Command[**P, T] = Callable[Concatenate[AdminCommands, P], T]
+type _Request[R, T] = Callable[[AdminCommands, R], T]
 _FORWARDED: Final[dict[str, dict[str, Callable[..., object]]]] = {}  # by stream and name
 
 
@@ -79,6 +84,26 @@ def _on_leader[**P, T](name: str, stream: str = _COMMAND_RPC) -> Callable[[_Comm
             bound = signature(method).bind(self, *arguments, **options)
             bound.apply_defaults()
             return cast("T", self._forwarders[stream](MethodType(command, self), *bound.args[1:]))
+
+        return forward
+
+    return decorate
+
+
+def _request_on_leader[R: BaseModel, T](name: str) -> Callable[[_Request[R, T]], _Request[R, T]]:
+    """Like `_on_leader`, for a method whose one argument is a `request`. Its fields travel by name."""
+
+    def decorate(method: _Request[R, T]) -> _Request[R, T]:
+        @wraps(method)
+        def run(self: AdminCommands, /, *arguments: Json, **fields: Json) -> T:
+            fields.update(zip(ARGUMENTS_BY_POSITION[name], arguments, strict=False))
+            return method(self, get_type_hints(method)["request"](**fields))
+
+        command = _FORWARDED.setdefault(_COMMAND_RPC, {})[name] = as_rejection()(run)
+
+        @wraps(method)
+        def forward(self: AdminCommands, request: R) -> T:
+            return self._forwarders[_COMMAND_RPC](MethodType(command, self), **request.model_dump())  # type: ignore[no-any-return]
 
         return forward
 
@@ -264,27 +289,29 @@ class AdminCommands:
         self._cluster.leader_term()
         return self._failover.view()
 
-    @_on_leader("promote")
-    def promote(self, to: str | None, accept_loss: bool, dry_run: bool) -> PromotionResult:
-        """Promote `to`, or else the first promotable candidate. With `accept_loss`, even if commits may be lost."""
-        run = self._failover.dry_run if dry_run else self._failover.promote
-        return run(to, accept_loss=accept_loss)
+    @_request_on_leader("promote")
+    def promote(self, request: bodies.Promotion) -> PromotionResult:
+        run = self._failover.dry_run if request.dry_run else self._failover.promote
+        return run(request.to, accept_loss=request.accept_loss)
 
-    @_on_leader("take_over")
-    def take_over(self, to: str | None, accept_loss: bool, application_stopped: bool, dry_run: bool) -> TakeoverResult:
-        """End a standby by promoting `to`, or else the best of its servers."""
+    @_request_on_leader("take_over")
+    def take_over(self, request: bodies.TakeoverRequest) -> TakeoverResult:
         self._cluster.leader_term()
         return self._failover.takeover.run(
-            to, accept_loss=accept_loss, application_stopped=application_stopped, dry_run=dry_run
+            request.to,
+            accept_loss=request.accept_loss,
+            application_stopped=request.application_stopped,
+            dry_run=request.dry_run,
         )
 
-    @_on_leader("hand_over")
-    def hand_over(self, dry_run: bool, accept_loss: bool) -> HandOverResult:
-        return self._failover.hand_over.run(self._cluster.leader_term(), dry_run=dry_run, accept_loss=accept_loss)
+    @_request_on_leader("hand_over")
+    def hand_over(self, request: bodies.HandOverRequest) -> HandOverResult:
+        leader_term = self._cluster.leader_term()
+        return self._failover.hand_over.run(leader_term, dry_run=request.dry_run, accept_loss=request.accept_loss)
 
-    @_on_leader("drain")
-    def drain(self, server: str, undo: bool) -> DrainResult:
-        return self._failover.drain(server, undo=undo)
+    @_request_on_leader("drain")
+    def drain(self, request: bodies.DrainRequest) -> DrainResult:
+        return self._failover.drain(request.server, undo=request.undo)
 
     @_on_leader("readmit")
     def rejoin(self, server: str) -> None:
@@ -316,14 +343,10 @@ class AdminCommands:
 
     @_on_leader("record_comparison")
     def record_comparison(
-        self, identity: str, seconds: float, equal: bool, clears_mark: bool, *uncopied_accounts: Sequence[str]
+        self, identity: str, seconds: float, equal: bool, clears_mark: bool, uncopied: Sequence[str] | None = None
     ) -> None:
-        """Record that a candidate was compared with the source.
-
-        Only a standby gives one list of `uncopied_accounts`.
-        """
+        """Record that a candidate was compared with the source. Only a standby lists `uncopied` accounts."""
         leader_term = self._cluster.leader_term()
-        uncopied = next(iter(uncopied_accounts), None)
         self._failover.doubts.record_comparison(
             leader_term, identity, seconds, equal=equal, clears_mark=clears_mark, uncopied_accounts=uncopied
         )
@@ -435,12 +458,9 @@ class AdminCommands:
                 return self._purge_without_token(to, before)
         return self._purge_without_token(to, before)
 
-    def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
-        """Delete the local copies of the archived files that `purge` selects. Return the bytes freed on the leader."""
-        return self._free_disk(to, before, dry_run)
-
     @_on_leader("free_disk")
-    def _free_disk(self, to: str | None, before: float | None, dry_run: bool) -> int:
+    def free_disk(self, to: str | None, before: float | None, dry_run: bool = False) -> int:
+        """Delete the local copies of the archived files that `purge` selects. Return the bytes freed on the leader."""
         if self._config.archive.url is None:
             raise CommandRejected("--keep-archived needs an archive, and archive.url is not set")
         with _archive_errors():

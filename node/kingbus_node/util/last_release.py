@@ -13,6 +13,14 @@ UPGRADE_ADVICE: Final = "Stop all nodes, upgrade them, and start them again: see
 FEATURE_FLAGS: Final = dict.fromkeys(("positions", "rejoin_key", "marked_dumps", "stall_causes", "audit"), "yes")
 """Entries of a greeting. Without them, 0.6.0 takes its peer for an older release."""
 
+ARGUMENTS_BY_POSITION: Final = {
+    "promote": ("to", "accept_loss", "dry_run"),
+    "take_over": ("to", "accept_loss", "application_stopped", "dry_run"),
+    "hand_over": ("dry_run", "accept_loss"),
+    "drain": ("server", "undo"),
+}
+"""The order in which 0.6.0 forwards the fields of these requests, without their names."""
+
 
 def is_too_old(version: str) -> bool:
     """Return whether a version such as ``0.5.0`` is from before `OLDEST`."""

@@ -239,13 +239,13 @@ class FakeCommands:
     def serving(self) -> Serving:
         return Serving(["10.0.0.1:3306"], 101, 100, "{}")
 
-    def promote(self, to: str | None, *, accept_loss: bool, dry_run: bool) -> PromotionResult:
-        self._record("promote", to, accept_loss, dry_run)
+    def promote(self, request) -> PromotionResult:
+        self._record("promote", request.to, request.accept_loss, request.dry_run)
         return PROMOTED
 
-    def drain(self, server: str, undo: bool) -> DrainResult:
-        self._record("drain", server, undo)
-        return DrainResult(server, "undone" if undo else "drained", "db2:3306")
+    def drain(self, request) -> DrainResult:
+        self._record("drain", request.server, request.undo)
+        return DrainResult(request.server, "undone" if request.undo else "drained", "db2:3306")
 
     def rejoin(self, server: str) -> None:
         self._record("readmit", server)

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from kingbus_node.admin import bodies
+from kingbus_node.admin.request_parsing import read_body
 from kingbus_node.util.errors import CommandRejected, Rejection
 
 
@@ -43,5 +44,5 @@ def test_the_message_names_the_field_and_what_was_expected(model, body, message)
 
     request = SimpleNamespace(content_type="application/json", headers={}, read=read, client_max_size=1000)
     with pytest.raises(CommandRejected) as refused:
-        asyncio.run(bodies.read_body(request, model))
+        asyncio.run(read_body(request, model))
     assert (refused.value.kind, str(refused.value)) == (Rejection.INVALID, message)
