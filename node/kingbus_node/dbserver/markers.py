@@ -22,9 +22,7 @@ JOURNAL_SCHEMA: Final = "kingbus_restore"
 RESTART_MARK: Final = "report_user"
 """The persisted variable that names such a command while a clone restarts the server. Its value has no effect."""
 PLACEHOLDER_COLLATION: Final = "ascii_bin"
-"""The collation of a `JOURNAL_SCHEMA` that records no work. It stays on a server with a `Mark`, because earlier
-releases know no marks, but keep away from a server that has this database.
-"""
+"""The collation of a `JOURNAL_SCHEMA` that records no work. Releases up to 0.6.0 left one beside each `Mark`."""
 
 
 class Mark(StrEnum):
@@ -66,7 +64,7 @@ def is_held_by_command(server: Queries) -> bool:
 
 
 def has_placeholder(server: Queries) -> bool:
-    """Return whether the server has a `JOURNAL_SCHEMA` only for the sake of earlier releases."""
+    """Return whether the server has a `JOURNAL_SCHEMA` that records no work."""
     return bool(
         server.query(
             f"SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = '{JOURNAL_SCHEMA}' "

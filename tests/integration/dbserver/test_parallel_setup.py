@@ -137,7 +137,7 @@ def test_a_default_that_was_set_explicitly_stays_but_not_one_that_a_restore_has_
         parallel = {name: value for name, value in wanted.items() if "parallel" in name or "checkpoint" in name}
         assert parallel
         server.sql(*(f"SET GLOBAL {name} = {value}" for name, value in parallel.items()))
-        change_back(session, {name: variables[name] for name in parallel}, ())
+        change_back(session, {name: variables[name] for name in parallel}, "DO 0")
 
     with log_in(server) as session:
         restore(session)

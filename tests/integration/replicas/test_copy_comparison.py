@@ -89,7 +89,7 @@ def test_difference_fails_until_it_is_accepted_and_the_server_is_then_not_copied
         assert read_marks(session) == (Mark.DIFFERS,)
         assert marked_tables(session, Mark.DIFFERS) == [("shop", "orders")]
         assert not has_unfinished_work(session)
-    assert server.sql("SHOW DATABASES LIKE 'kingbus_restore'")  # by which earlier releases keep away
+    assert not server.sql("SHOW DATABASES LIKE 'kingbus_restore'")
     assert reason_of(shop.try_add(other, *shop.dumping(server))) is Reason.DIFFERS
     with pytest.raises(AssertionError, match=r"differs from the source \(shop.orders\)"):
         shop.back_up(server)

@@ -3,7 +3,7 @@ server's journal, so that the command can be killed at any point and run again.
 """
 
 import contextlib
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from typing import Final
@@ -112,16 +112,15 @@ def change_settings(session: DbaSession, record: FillJournal, wanted: Settings) 
     session.assume(first | wanted)
 
 
-def change_back(session: DbaSession, originals: Settings, save: str | Sequence[str], *last: str) -> None:
-    """Give the settings their original values, in one batch with the statements `save` and then `last`.
+def change_back(session: DbaSession, originals: Settings, save: str, *last: str) -> None:
+    """Give the settings their original values, in one batch with the statement `save` and then `last`.
 
     `save` updates or deletes the journal, so it runs before super_read_only and the server_id are changed back.
     """
     variables = session.variables()
     originals = dict(originals)
     after: Settings = {name: originals.pop(name) for name in (_SUPER_READ_ONLY, "server_id") if name in originals}
-    saving = [save] if isinstance(save, str) else save
-    session.run(*set_statements(variables, originals), *saving, *set_statements(variables, after), *last)
+    session.run(*set_statements(variables, originals), save, *set_statements(variables, after), *last)
     session.assume(originals | after)
 
 

@@ -17,10 +17,8 @@ from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.variables import read_persisted
 from kingbus_node.dbserver.markers import (
     JOURNAL_SCHEMA,
-    PLACEHOLDER_COLLATION,
     RESTART_MARK,
     has_placeholder,
-    read_marks,
 )
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import Suggestion, mention
@@ -30,21 +28,15 @@ _TABLE: Final = f"{JOURNAL_SCHEMA}.journal"
 _CREATE_TABLE: Final = (
     f"CREATE TABLE IF NOT EXISTS {_TABLE} (id INT PRIMARY KEY, json LONGTEXT NOT NULL) ENGINE = InnoDB"
 )
-_PLACEHOLDER: Final = '{"command": "marked"}'  # the commands of earlier releases refuse a record that they cannot read
+_PLACEHOLDER: Final = '{"command": "marked"}'  # see `markers.PLACEHOLDER_COLLATION`
 
 CREATE: Final = (f"CREATE DATABASE IF NOT EXISTS {JOURNAL_SCHEMA} CHARACTER SET utf8mb4", _CREATE_TABLE)
-CREATE_PLACEHOLDER: Final = (
-    f"CREATE DATABASE IF NOT EXISTS {JOURNAL_SCHEMA} COLLATE {PLACEHOLDER_COLLATION}",
-    _CREATE_TABLE,
-    f"INSERT IGNORE INTO {_TABLE} VALUES (1, {quote(_PLACEHOLDER)})",
-)
-"""The statements that keep earlier releases away from a marked server. They leave a command's record as it is."""
 DROP: Final = f"DROP DATABASE IF EXISTS {JOURNAL_SCHEMA}"
 RESTART_SETTINGS: Final = ("skip_replica_start", RESTART_MARK)
 
 
 class Attachment(IntEnum):
-    """The rows that follow a command's record, and that stay when it is replaced. Earlier releases ignore them."""
+    """The rows that follow a command's record, and that stay when it is replaced."""
 
     REPORT = 2
     OWN_PARTS = 3
@@ -102,16 +94,9 @@ class CommandRecord:
 
 def create(session: DbaSession) -> tuple[str, ...]:
     """Return the statements after which a record can be saved. Raises ServerError."""
-    # A marked server has the journal's database as a placeholder. Its collation tells the nodes that no command is at
-    # work, so it must be created anew.
-    if has_placeholder(session):
+    if has_placeholder(session):  # its collation tells the nodes that no command is at work
         return (DROP, *CREATE)
     return CREATE
-
-
-def delete(session: DbaSession) -> tuple[str, ...]:
-    """Return the statements that delete the journal, and leave a marked server its placeholder. Raises ServerError."""
-    return (DROP, *CREATE_PLACEHOLDER) if read_marks(session) else (DROP,)
 
 
 def attach(kind: Attachment, value: object) -> str:

@@ -37,7 +37,6 @@ def set_mark(session: DbaSession, mark: Mark, tables: Collection[tuple[str, str]
         "START TRANSACTION",
         *(f"REPLACE INTO {mark}.tables VALUES {batch}" for batch in batches),
         "COMMIT",
-        *journal.CREATE_PLACEHOLDER,
     )
 
 
@@ -51,11 +50,8 @@ def marked_tables(server: Queries, mark: Mark) -> list[tuple[str, str]]:
 
 def remove_marks(session: DbaSession, *marks: Mark) -> None:
     """Remove those of the `marks` that the server has, even if it is read-only. Without any, nothing is written."""
-    present = read_marks(session)
-    statements = [f"DROP DATABASE IF EXISTS {mark}" for mark in present if mark in marks]
-    removes_all = len(statements) == len(present)
-    # The placeholder is a journal that only keeps earlier releases, which know no marks, away from a marked server.
-    if removes_all and has_placeholder(session):
+    statements = [f"DROP DATABASE IF EXISTS {mark}" for mark in read_marks(session) if mark in marks]
+    if has_placeholder(session):
         statements.append(journal.DROP)
     if statements:
         run_while_read_only(session, *statements)

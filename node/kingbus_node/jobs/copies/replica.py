@@ -156,7 +156,7 @@ class NewReplica:
             report = FillReport.read(session)
             self.record(report)
             self._observer.step("Delete the journal")
-            run_while_read_only(session, *journal.delete(session))
+            run_while_read_only(session, journal.DROP)
             variables = session.variables()
         self._warn_about_settings(variables)
         return report

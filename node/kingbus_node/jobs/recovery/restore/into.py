@@ -7,7 +7,7 @@ the command can be killed at any point and run again.
 import contextlib
 import secrets
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -528,7 +528,7 @@ class RestoreInto:
         self._channel.set_filters(record.filters)
         was_replaying = record.phase is Phase.REPLAYING
         if finished:
-            update_journal: str | Sequence[str] = journal.delete(session)
+            update_journal = journal.DROP
         else:
             phase = Phase.LOADED if was_replaying else record.phase
             left = replace(record, phase=phase, server_id="", settings={}, filters={}, fragile=False)

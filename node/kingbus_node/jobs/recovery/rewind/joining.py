@@ -12,7 +12,7 @@ from kingbus_node.dbserver.dba.settings import change
 from kingbus_node.dbserver.dialect import quote
 from kingbus_node.dbserver.facts.gtids import ServerGtids, read_gtids
 from kingbus_node.dbserver.facts.variables import read_variable
-from kingbus_node.dbserver.markers import JOURNAL_SCHEMA, has_placeholder
+from kingbus_node.dbserver.markers import JOURNAL_SCHEMA
 from kingbus_node.failover.protection import source_identities
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.attach import ReplicationAccount, attach, catch_up, check_account
@@ -137,12 +137,11 @@ class Joiner:
         if progress.record.other_id and not session.can_persist:
             self._restore_server_id(progress)
         compare()  # while the journal keeps the server from being promoted or copied
-        # A run that was killed before its first record has left an empty journal. A placeholder is a database with the
-        # journal's name that a server with a mark keeps for the sake of earlier releases, and must stay.
-        has_journal = session.value(f"SHOW DATABASES LIKE '{JOURNAL_SCHEMA}'") and not has_placeholder(session)
+        # A run that was killed before its first record has left an empty journal.
+        has_journal = session.value(f"SHOW DATABASES LIKE '{JOURNAL_SCHEMA}'")
         # A server that had nothing to undo and needed no other server_id has no journal.
         if progress.phase is RejoinPhase.JOINING or has_journal:
-            self._server.write(*journal.delete(session))
+            self._server.write(journal.DROP)
         self._observer.step(f"Let the leader check and unfence {self._address}")
         session.perform(self._hand_over, self._server.managed.unfence)
 

@@ -218,7 +218,7 @@ class RejoinRun:
         except CannotUndoError as error:
             # The rows have changed since the rehearsal. A refusal would mean that the server is as it was, but its
             # channel is gone, so this is reported as a failure.
-            cleanup = () if had_journal else journal.delete(self._session)
+            cleanup = () if had_journal else (journal.DROP,)
             server.write(*cleanup)  # which also turns super_read_only on again
             advice = "It has changed since the trial, and no longer replicates. Run the same command again"
             raise OperationError(Message(error), Reason.IN_USE, advice=advice) from error
