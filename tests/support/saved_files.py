@@ -10,6 +10,7 @@ SAVED_AS = {
     "bom": lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
     "utf-16-le": lambda text: codecs.BOM_UTF16_LE + text.replace("\n", "\r\n").encode("utf-16-le"),
     "utf-16-be": lambda text: codecs.BOM_UTF16_BE + text.encode("utf-16-be"),
+    "utf-16 without a mark": lambda text: text.encode("utf-16-le"),
 }
 
 in_every_encoding = pytest.mark.parametrize("encode", SAVED_AS.values(), ids=SAVED_AS)

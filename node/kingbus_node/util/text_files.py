@@ -1,22 +1,14 @@
 """Reads the text files that people edit, however their editor saved them."""
 
-import codecs
+import json
 from pathlib import Path
-
-_BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark it begins with
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 
 
 class NotTextError(OSError):
     """The file is not text in a supported encoding. The message never quotes the file, which may hold a secret."""
 
     def __init__(self) -> None:
-        super().__init__("not text in UTF-8, or in UTF-16 with a byte order mark")
+        super().__init__("not text in UTF-8 or UTF-16")
         self.strerror = self.args[0]
 
     def __str__(self) -> str:
@@ -24,7 +16,7 @@ class NotTextError(OSError):
 
 
 def read_bytes(path: Path) -> bytes:
-    """Return the file's content, converted to UTF-8 if it starts with a byte order mark. Raises OSError."""
+    """Return the file's content, converted to UTF-8 if it is in UTF-16 or UTF-32. Raises OSError."""
     return _to_utf8(path.read_bytes())
 
 
@@ -43,14 +35,14 @@ def decode_text(data: bytes) -> str:
         text = _to_utf8(data).decode()
     except UnicodeError:
         raise NotTextError from None
-    if "\0" in text:  # UTF-16 without a mark
+    if "\0" in text:
         raise NotTextError
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def decode_password(data: bytes) -> bytes:
     password = _to_utf8(data).rstrip(b"\r\n")
-    if b"\0" in password:  # UTF-16 without a mark
+    if b"\0" in password:
         raise NotTextError
     return password
 
@@ -72,10 +64,7 @@ def password_hint(password: bytes) -> str:
 
 
 def _to_utf8(data: bytes) -> bytes:
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if data.startswith(mark):
-            try:
-                return data.decode(encoding).encode()
-            except UnicodeError:
-                raise NotTextError from None
-    return data
+    try:
+        return data.decode(json.detect_encoding(data), "surrogateescape").encode(errors="surrogateescape")
+    except UnicodeError:
+        raise NotTextError from None

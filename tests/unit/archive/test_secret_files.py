@@ -36,7 +36,7 @@ def test_an_empty_or_continued_credential_is_refused_without_quoting_it(tmp_path
     assert "hidden" not in str(refusal.value)
 
 
-@pytest.mark.parametrize(("content", "cause"), [(None, "No such file"), (b"\xff\x00", "not text in UTF-8")])
+@pytest.mark.parametrize(("content", "cause"), [(None, "No such file"), (b"\xff\xfd\x00", "not text in UTF-8")])
 @pytest.mark.parametrize(
     ("read", "error", "setting"),
     [(read_aws_credentials, BucketError, "credentials_file"), (Keys.read, ObjectError, "key_file")],

@@ -121,8 +121,8 @@ def test_users_and_passwords_are_read_in_every_encoding(file, encode):
         assert plaintext_password(path, user) == "sécret"
 
 
-def test_utf16_without_byte_order_mark_is_refused(file):
-    (file.parent / "repl.password").write_bytes("secret".encode("utf-16-le"))
+def test_binary_password_file_is_refused(file):
+    (file.parent / "repl.password").write_bytes(b"sec\0ret")
     with pytest.raises(UsersError, match=r"repl\.password: cannot be read: not text in UTF-8"):
         load_users(file)
 

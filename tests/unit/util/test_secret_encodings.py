@@ -36,7 +36,7 @@ def test_token_user_and_password_are_read_in_every_encoding(tmp_path, encode):
     assert read_password(file) == "sécret ".encode()
 
 
-@pytest.mark.parametrize("content", [b"# comment\ns3cret\n", "s3cret".encode("utf-16-le"), b"\xff\xfes3cret!"])
+@pytest.mark.parametrize("content", [b"# comment\ns3cret\n", b"s3c\0ret", b"\xff\xfes3cret!"])
 def test_unusable_token_is_refused_without_quoting_it(tmp_path, content):
     (tmp_path / "token").write_bytes(content)
     with pytest.raises(TokenError, match="expected a text file with the token") as caught:

@@ -97,7 +97,7 @@ def format_client_options(options: Mapping[str, str]) -> bytes:
 def _lines(path: Path) -> list[str]:
     try:
         data = text_files.read_bytes(path)
-        if b"\0" in data:  # UTF-16 without a mark, or the encrypted .mylogin.cnf
+        if b"\0" in data:  # such as the encrypted .mylogin.cnf
             raise text_files.NotTextError
     except OSError as error:
         raise OperationError(
