@@ -24,7 +24,7 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.typed_json import decode
 
-MYSQL = "mysql-9.7"
+MARIADB, MYSQL = "mariadb-10.11", "mysql-9.7"
 TIMEOUT = 90.0
 """Seconds to wait for any condition."""
 _RESPONSES = {

@@ -11,9 +11,7 @@ The files stand for what users have on disk. Record them once for a release, and
 
 import json
 import shutil
-import socket
-import tarfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
@@ -21,7 +19,8 @@ from http import HTTPStatus
 from pathlib import Path
 
 from support.jobs.archives import wait_archived
-from support.paths import ROOT
+from support.manual.reader import Reader
+from support.manual.shell import Shell
 from support.testbeds.chain import Chain
 from support.testbeds.fixtures import Pool
 from support.testbeds.long_runs import temporary_pool
@@ -29,6 +28,7 @@ from support.workloads.workload import Workload
 
 from compatibility.doubts import cause_doubt, compare, fail_at_a_lock, wait_marked
 from compatibility.observe import (
+    MARIADB,
     MYSQL,
     TIMEOUT,
     binlog_digests,
@@ -47,6 +47,7 @@ from compatibility.recording import (
     FAILED_PORT,
     FOLLOWED_PORT,
     FULL_PORT,
+    INSTALLED_PORT,
     SKIPPED_PORT,
     SOURCE_HOST,
     SOURCE_PORT,
@@ -54,12 +55,14 @@ from compatibility.recording import (
     UTC,
     Manifest,
     archive_settings,
-    data_file,
+    pack,
     recorded_nodes,
+    replace_in_scripts,
     standby_node,
     stored_metadata,
 )
-from compatibility.versions import LATEST, Version, VersionedNode, cluster_of
+from compatibility.statements import capture
+from compatibility.versions import LATEST, Version, VersionedNode, cluster_of, released_code
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Server, text
@@ -174,7 +177,7 @@ def record(pool: Pool) -> Manifest:
     cluster.followers(leader)[0].kill()  # one directory needs crash recovery
     cluster.stop()
     sessions.close()
-    objects = {kind: len(list(_files(pool.directory, f"archive-{kind}/**/*"))) for kind in ARCHIVES}
+    objects = {kind: sum(map(Path.is_file, pool.directory.glob(f"archive-{kind}/**/*"))) for kind in ARCHIVES}
     metadata = stored_metadata(leader.data)
     return replace(manifest, archive_objects=objects, metadata={key: metadata[key] for key in _METADATA})
 
@@ -247,34 +250,29 @@ def fill_connections(leader: VersionedNode, server: Server) -> ExitStack:
     return sessions
 
 
-def pack(directory: Path) -> None:
-    """Write the tarball. Raises RuntimeError if a file names this machine or one of its paths."""
-    host_name = json.dumps(socket.gethostname())  # quoted, or a short name would match random bytes
-    private = [host_name, str(directory), str(Path.home()), str(ROOT)]
-    files = [*_files(directory, "node-*/data/**/*"), *_files(directory, "archive-*/**/*")]
-    # The certificates in keys/ hold the host name. A node makes new ones when it starts.
-    files = [file for file in files if file.parent.name != "keys"]
-    for file in files:
-        if found := [word for word in private if word.encode() in file.read_bytes()]:
-            raise RuntimeError(f"{file} contains {found}, which must not be committed")
-    with tarfile.open(data_file(LATEST, "tar.xz"), "w:xz") as archive:
-        for file in files:
-            archive.add(file, str(file.relative_to(directory)), filter=_without_owner)
-
-
-def _files(directory: Path, pattern: str) -> Iterator[Path]:
-    return (path for path in sorted(directory.glob(pattern)) if path.is_file())
-
-
-def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
+def record_directory(pool: Pool) -> None:
+    """Record `cluster/`, the /etc of its one host, and the statements that prepared the source."""
+    shell = Shell(pool.directory, pool.server(MARIADB, port=INSTALLED_PORT))
+    reader = Reader(shell, db1=shell.source)
+    reader.preamble = f"export PYTHONPATH={released_code(LATEST)}\n"
+    try:
+        with capture(shell.source, pool.directory / "source.json"):
+            printed = reader.type("kingbus source prepare db1:3306\nkingbus setup node-1")
+        reader.type(printed.rpartition(":\n\n")[2])
+    finally:
+        shell.end()
+    replace_in_scripts(pool.directory, str(pool.directory), "<directory>")
+    pack(LATEST, pool.directory, "cluster/**", "machines/*/etc/**", "source.json", kind="cluster")
 
 
 def main() -> None:
     with temporary_pool("recording") as pool:
         manifest = record_roles(pool, record(pool))
-        pack(pool.directory)
+        pack(LATEST, pool.directory, "node-*/data/**/*", "archive-*/**/*")
     manifest.save(LATEST)
+    for recorder in (record_directory,):
+        with temporary_pool("recording") as pool:
+            recorder(pool)
 
 
 if __name__ == "__main__":

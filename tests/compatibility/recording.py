@@ -6,14 +6,17 @@ bd762f983, it also has `node-ROLE/data` for each of `ROLES`.
 
 import json
 import shutil
+import socket
 import tarfile
 import tempfile
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import asdict, dataclass, field
+from operator import methodcaller
 from pathlib import Path
 
 from support.nodes.processes import Placement
+from support.paths import ROOT
 from support.standby import standby_section
 
 from compatibility.versions import FIRST, WITH_DOUBTS, WITH_TUNING, Version, VersionedNode
@@ -37,6 +40,7 @@ SKIPPED_PORT = 7536
 FULL_PORT = 7537
 FOLLOWED_PORT = 7538
 STANDBY_PORT = 7539
+INSTALLED_PORT = 7540
 _RAFT_PORT = 7531
 
 UTC = {"default-time-zone": "+00:00"}
@@ -83,14 +87,36 @@ class Manifest:
         data_file(release, "json").write_text(json.dumps(asdict(self), indent=2) + "\n")
 
 
-def data_file(release: str, extension: str) -> Path:
-    return Path(__file__).parent / "data" / f"release-{release}.{extension}"
+def data_file(release: str, extension: str, kind: str = "release") -> Path:
+    return Path(__file__).parent / "data" / f"{kind}-{release}.{extension}"
 
 
-def extract(release: str, directory: Path) -> None:
-    """Unpack the release's tarball into `directory`."""
-    with tarfile.open(data_file(release, "tar.xz")) as archive:
-        archive.extractall(directory)
+def extract(release: str, directory: Path, kind: str = "release") -> None:
+    """Unpack one of the release's tarballs into `directory`."""
+    with tarfile.open(data_file(release, "tar.xz", kind)) as archive:
+        archive.extractall(directory, filter="tar")  # keeps the modes of directories
+
+
+def pack(release: str, directory: Path, *patterns: str, kind: str = "release") -> None:
+    """Write a tarball of the matching files. Raises RuntimeError if one names this machine or one of its paths."""
+    host_name = json.dumps(socket.gethostname())  # quoted, or a short name would match random bytes
+    private = [host_name, str(directory), str(Path.home()), str(ROOT)]
+    files = sorted(path for pattern in patterns for path in directory.glob(pattern))
+    # The certificates in keys/ hold the host name. A node makes new ones when it starts.
+    files = [file for file in files if "keys" not in (file.name, file.parent.name)]
+    for file in filter(Path.is_file, files):
+        if found := [word for word in private if word.encode() in file.read_bytes()]:
+            raise RuntimeError(f"{file} contains {found}, which must not be committed")
+    without_owner = methodcaller("replace", uid=0, gid=0, uname="", gname="", deep=False)
+    with tarfile.open(data_file(release, "tar.xz", kind), "w:xz") as archive:
+        for file in files:
+            archive.add(file, str(file.relative_to(directory)), recursive=False, filter=without_owner)
+
+
+def replace_in_scripts(directory: Path, old: str, new: str) -> None:
+    """Replace a path in the files of `cluster/` that name their own place."""
+    for file in (*directory.glob("cluster/*.sh"), *directory.glob("cluster/env")):
+        file.write_text(file.read_text().replace(old, new))
 
 
 def stored_metadata(data: Path) -> Metadata:

@@ -8,55 +8,55 @@ from support.manual.installed import contents, machine, starts
 from support.manual.reader import Reader
 from support.manual.shell import Shell
 from support.paths import ROOT
-from support.testbeds.chain import SOURCE
 from support.testbeds.fixtures import Pool
+from support.tools import cache_directory
 
+from compatibility.observe import MARIADB
+from compatibility.recording import INSTALLED_PORT, extract, replace_in_scripts
+from compatibility.statements import replay
 from compatibility.versions import (
     BEFORE_CLONES,
     BEFORE_UNDO,
     LATEST,
-    WITH_BACKUPS,
     WITH_TUNING,
     WITH_UNDO,
     earlier_ones_long,
     released_code,
 )
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import connect
+from kingbus_node.demo.servers.releases import locked
 
 
 @pytest.fixture
 def shell(pool: Pool, tmp_path: Path):
-    shell = Shell(tmp_path, pool.server(SOURCE[Flavor.MARIADB]))
-    yield shell
-    shell.end()
+    # The recorded certificates name the host, whose address follows from this port. So test runs take turns.
+    with locked(cache_directory() / "released-directory.lock"):
+        shell = Shell(tmp_path, pool.server(MARIADB, port=INSTALLED_PORT))
+        yield shell
+        shell.end()
+        pool.close()
 
 
 def install(shell: Shell, release: str) -> tuple[Reader, str, Path, Path]:
-    """Set up one node with the release's commands. Return the reader, the host, `cluster/` and its /etc/kingbus.
+    """Start the one node that the release has set up. Return the reader, the host, `cluster/` and its /etc/kingbus.
 
     Only a node of the last release stays as it is. An older one is upgraded.
     """
     reader, host = Reader(shell, db1=shell.source), f"{shell.network}1"
-    cluster, etc = shell.directory / "cluster", machine(shell, 1) / "etc/kingbus"
-    etc.mkdir(parents=True)
-    (machine(shell, 1) / "release").write_text(str(released_code(release)))
-    as_released = "export PYTHONPATH=$(cat machines/*/release)\n"
-    prepares = release in WITH_BACKUPS
-    setup = "source prepare db1:3306\nkingbus setup {}" if prepares else f"setup {{}} {shell.create_account()}"
-    printed = reader.type(f"{as_released}kingbus {setup.format(host)}").rpartition(":\n\n")[2]
-    reader.type(as_released + printed)
-    if release != LATEST:
-        (machine(shell, 1) / "release").unlink()
-        reader.type(f"unset PYTHONPATH\nssh -n root@{host} 'systemctl restart kingbus'\n. cluster/env")
-        reader.type("kingbus wait nodes")
-    return reader, host, cluster, etc
+    extract(release, shell.directory, "cluster")
+    replace_in_scripts(shell.directory, "<directory>", str(shell.directory))
+    replay(shell.source, shell.directory / "source.json")
+    if release == LATEST:
+        (machine(shell, 1) / "release").write_text(str(released_code(LATEST)))
+    shell.use_files("cluster/token" if release in WITH_UNDO else f"cluster/{host}/token", "cluster/certs/ca.crt")
+    reader.type(f"ssh -n root@{host} 'systemctl start kingbus'\nexport KINGBUS_ADMIN=https://{host}:8080\nkingbus init")
+    return reader, host, shell.directory / "cluster", machine(shell, 1) / "etc/kingbus"
 
 
 def test_setup_writes_every_file_that_the_latest_release_wrote(pool: Pool, tmp_path: Path) -> None:
     def written(name: str, code: Path) -> set[str]:
-        source = pool.server(SOURCE[Flavor.MARIADB])
-        candidate = pool.server(SOURCE[Flavor.MARIADB])
+        source = pool.server(MARIADB)
+        candidate = pool.server(MARIADB)
         (tmp_path / name).mkdir()
         shell = Shell(tmp_path / name, source)
         try:
@@ -95,10 +95,9 @@ def test_shared_directory_of_a_release_is_applied(shell: Shell, release: str) ->
         reader.type("kingbus passwords rotate read-token")
         assert (etc / "read-token").read_text() == (cluster / "read-token").read_text() != token
 
-    # An edit of a whole copy counts for the last release too.
     own = cluster / host / "kingbus.yaml"
     own.write_text(own.read_text().replace("90d", "91d"))
-    reader.type(f"PYTHONPATH={released_code(LATEST)} kingbus config apply")
+    reader.type("kingbus config apply")
     assert "91d" in (etc / "kingbus.yaml").read_text()
     shared.write_text(shared.read_text().replace("91d", "92d"))
     reader.type("kingbus config apply")
@@ -120,7 +119,7 @@ def test_directory_of_a_release_works_with_its_recipe_and_is_converted(shell: Sh
     reader.type(f"kingbus setup {host}\ncluster/update.sh\n. cluster/env")
     assert "90d" in (etc / "kingbus.yaml").read_text()
     assert "source:" in own.read_text()
-    assert starts(shell) == [2]
+    assert starts(shell) == [1]
 
     reader.type("kingbus config apply\nkingbus config check --config cluster/kingbus.yaml\nkingbus config check")
     assert "90d" in (cluster / "kingbus.yaml").read_text()
@@ -129,4 +128,4 @@ def test_directory_of_a_release_works_with_its_recipe_and_is_converted(shell: Sh
     (cluster / "repl.password").write_text("again")
     reader.type("cluster/update.sh")
     connect(3306, host=host, user="repl", password="again").close()
-    assert starts(shell) == [2]
+    assert starts(shell) == [1]
