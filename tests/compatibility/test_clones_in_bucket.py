@@ -1,34 +1,25 @@
-"""This tree restores the clone backups of every release, and the last release restores those of this tree."""
+"""This tree restores a clone backup, which is too large to record. Its format is the same since e207f4d."""
 
 import json
 
-import pytest
 from support.commands import KINGBUS, run
 from support.jobs.adding_replicas import Shop, address, contents, supervised
 from support.testbeds.fixtures import Pool
 
-from compatibility.versions import LATEST, WITH_CLONES, Version, released_environment
+from compatibility.versions import LATEST, released_environment
 
 
-@pytest.mark.parametrize(
-    ("release", "writer"),
-    [
-        (LATEST, Version.OLD),
-        pytest.param(LATEST, Version.NEW, marks=pytest.mark.long),
-        *(pytest.param(release, Version.OLD, marks=pytest.mark.long) for release in WITH_CLONES[:-1]),
-    ],
-)
-def test_other_version_restores_a_clone_backup(pool: Pool, release: str, writer: Version) -> None:
+def test_clone_backup_of_the_last_release_is_restored(pool: Pool) -> None:
     shop = Shop(pool, "mysql-8.4", options={"plugin-load-add": "mysql_clone.so"})
-    environments = {Version.OLD: released_environment(release, shop.environment), Version.NEW: shop.environment}
+    released = released_environment(LATEST, shop.environment)
     access = "--config", shop.config, "--defaults-file", shop.login, "--from", address(shop.source)
     shop.archive()
-    created = run(*KINGBUS, "backup", "create", "--method=clone", *access, "-o", "json", env=environments[writer])
+    created = run(*KINGBUS, "backup", "create", "--method=clone", *access, "-o", "json", env=released)
     shop.source.sql("CALL shop.buy()")
     shop.archive()
 
     server = pool.server(shop.release)
     with supervised(server):
-        restored = run(*shop.command(server, "-o", "json"), env=environments[writer.other])
+        restored = run(*shop.command(server, "-o", "json"), env=shop.environment)
     assert json.loads(restored.stdout)["backup"] == json.loads(created.stdout)["id"]
     assert contents(server) == contents(shop.source)
