@@ -20,7 +20,8 @@ from kingbus_node.api.failover import Primary, PromotionResult, RejoinCheck
 from kingbus_node.api.source import SourceDetails
 from kingbus_node.binlog.constants import EventFlag, EventType
 from kingbus_node.binlog.event import EventHeader, Rotate
-from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Row, connect, text
+from kingbus_node.demo.servers.compare import table_sums
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Row, Server, connect, text
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.util.typed_json import decode
 
@@ -94,6 +95,11 @@ def query(port: int, statement: str, user: str = REPLICATION_USER) -> list[Row]:
 def global_variables(port: int, names: Iterable[str]) -> list[object]:
     """Return the values of global variables on the server or node at `port`."""
     return [query(port, f"SELECT @@GLOBAL.{name}")[0][0] for name in names]
+
+
+def checksums(server: Server) -> dict[str, list[int]]:
+    """Return the row count and checksum of each table, as the recordings store them."""
+    return {name: [table.rows, table.checksum] for name, table in table_sums(server).items()}
 
 
 def binlog_names(port: int) -> list[str]:

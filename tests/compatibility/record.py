@@ -1,8 +1,9 @@
-"""Record the files in `data/` of the latest release, with its code and real MySQL servers.
+"""Record the files in `data/` of the latest release, with its code and real servers.
 
 The cluster's log has a promotion, a source switch and the sources' variables. One candidate has been compared and
 takes reads, one is too full for more readers, and three may lack rows, each for another reason. The node that writes
-the encrypted archive switches to another source too. A third cluster is a standby, and then takes over.
+the encrypted archive switches to another source too. A third cluster is a standby, and then takes over. `cluster/`,
+the backups with their journals, and the log without GTIDs each have a tarball of their own.
 
     PYTHONPATH=tests .venv/bin/python -m compatibility.record
 
@@ -11,28 +12,32 @@ The files stand for what users have on disk. Record them once for a release, and
 
 import json
 import shutil
-from collections.abc import Callable
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 
+from support.commands import KINGBUS, run
+from support.jobs.adding_replicas import address
 from support.jobs.archives import wait_archived
 from support.manual.reader import Reader
 from support.manual.shell import Shell
-from support.testbeds.chain import Chain
+from support.testbeds.chain import NO_GTIDS, Chain
 from support.testbeds.fixtures import Pool
 from support.testbeds.long_runs import temporary_pool
 from support.workloads.workload import Workload
 
 from compatibility.doubts import cause_doubt, compare, fail_at_a_lock, wait_marked
+from compatibility.jobs import FILLED, LOADED, LOADING, REPLICATING, SERVERS, Site, run_until, write_config
 from compatibility.observe import (
     MARIADB,
     MYSQL,
     TIMEOUT,
     binlog_digests,
     call,
+    checksums,
     global_variables,
     local_status,
     query,
@@ -55,6 +60,7 @@ from compatibility.recording import (
     UTC,
     Manifest,
     archive_settings,
+    nodes_without_gtids,
     pack,
     recorded_nodes,
     replace_in_scripts,
@@ -62,9 +68,9 @@ from compatibility.recording import (
     stored_metadata,
 )
 from compatibility.statements import capture
-from compatibility.versions import LATEST, Version, VersionedNode, cluster_of, released_code
+from compatibility.versions import LATEST, Version, VersionedNode, cluster_of, released_code, released_environment
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.servers.compare import table_sums
+from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Server, text
 from kingbus_node.demo.servers.managed import START_FENCED, accounts
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
@@ -167,7 +173,7 @@ def record(pool: Pool) -> Manifest:
         gtid_executed=executed_gtids(candidate),
         transactions=verify_log(leader)["transactions"],
         binlogs=binlog_digests(leader.port),
-        tables={name: [table.rows, table.checksum] for name, table in table_sums(candidate).items()},
+        tables=checksums(candidate),
         archive_objects={},
         source=source,
         variables=variables,
@@ -265,12 +271,59 @@ def record_directory(pool: Pool) -> None:
     pack(LATEST, pool.directory, "cluster/**", "machines/*/etc/**", "source.json", kind="cluster")
 
 
+def record_backup(pool: Pool, server_release: str) -> None:
+    """Record a bucket with a dump and later binlogs, and what a spare and killed commands keep on their servers."""
+    site, listen = Site(pool, server_release), ReservedPort()
+    environment = released_environment(LATEST, site.environment)
+    access = "--config", write_config(site.directory, server_release), "--defaults-file", site.login
+
+    @contextmanager
+    def new_server(name: str) -> Iterator[Server]:
+        server = pool.server(server_release, SERVERS[server_release] | FILLED)
+        with capture(server, site.directory / f"{name}.json", **site.names, listen=listen.number):
+            yield server
+        server.kill()
+
+    for name, pattern in (("add-loading", LOADING), ("add-replicating", REPLICATING)):
+        with new_server(name) as server:
+            run_until(LATEST, server, pattern, site.arguments(server, *site.dumping()))
+    created = run(*KINGBUS, "backup", "create", *access, "--from", address(site.source), "-o", "json", env=environment)
+    site.source.sql("CALL shop.buy()", "FLUSH BINARY LOGS", "CALL shop.buy()")
+    site.archive()
+    site.node.stop()
+    access += (f"--listen=127.0.0.1:{listen.number}",)
+    for name, pattern in (("restore-loading", LOADED), ("restore-replicating", REPLICATING)):
+        with new_server(name) as server:
+            run_until(LATEST, server, pattern, ["restore", "--into", address(server), *access])
+    with new_server("spare") as server:
+        run(*KINGBUS, "backup", "verify", "--into", address(server), *access, env=environment)
+    expected = {"backup": json.loads(created.stdout)["id"], "tables": checksums(site.source)}
+    (site.directory / "expected.json").write_text(json.dumps(expected))
+    pack(LATEST, site.directory, "bucket/**", "*.json", kind=f"backup-{server_release}")
+
+
+def record_log_without_gtids(pool: Pool) -> None:
+    """Record the data directories of a killed cluster, and the binlogs and the UUID of its source."""
+    source = pool.server(MYSQL, NO_GTIDS, SOURCE_PORT)
+    workload, nodes = Workload(source).create(), nodes_without_gtids(source, pool.directory, [Version.OLD] * 3)
+    cluster_of(pool, source, nodes).start()
+    workload.flush_logs()
+    workload.small(5)
+    for node in nodes:
+        Chain(pool, workload, node).wait_node()
+        node.check_version()
+    pool.close()
+    source.data.rename(pool.directory / "source")
+    pack(LATEST, pool.directory, "node-*/data/**", "source/binlog.*", "source/auto.cnf", kind="without-gtids")
+
+
 def main() -> None:
     with temporary_pool("recording") as pool:
         manifest = record_roles(pool, record(pool))
         pack(LATEST, pool.directory, "node-*/data/**/*", "archive-*/**/*")
     manifest.save(LATEST)
-    for recorder in (record_directory,):
+    backups = (partial(record_backup, server_release=name) for name in SERVERS)
+    for recorder in (record_directory, record_log_without_gtids, *backups):
         with temporary_pool("recording") as pool:
             recorder(pool)
 

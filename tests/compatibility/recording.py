@@ -1,7 +1,8 @@
 """The layout of the data that each release wrote, shared by `record.py` and the tests that open it.
 
-A tarball holds the data directories `node-N/data` and the archives `archive-plain` and `archive-encrypted`. Since
-bd762f983, it also has `node-ROLE/data` for each of `ROLES`.
+A `release` tarball holds the data directories `node-N/data` and the archives `archive-plain` and `archive-encrypted`.
+Since bd762f983, it also has `node-ROLE/data` for each of `ROLES`. The certificates in the `cluster` tarballs expire in
+January 2037.
 """
 
 import json
@@ -99,8 +100,8 @@ def extract(release: str, directory: Path, kind: str = "release") -> None:
 
 def pack(release: str, directory: Path, *patterns: str, kind: str = "release") -> None:
     """Write a tarball of the matching files. Raises RuntimeError if one names this machine or one of its paths."""
-    host_name = json.dumps(socket.gethostname())  # quoted, or a short name would match random bytes
-    private = [host_name, str(directory), str(Path.home()), str(ROOT)]
+    host = socket.gethostname()  # looked for in quotes, or a short name would match random bytes
+    private = [f'"{host}"', f"'{host}'", str(directory), str(Path.home()), str(ROOT)]
     files = sorted(path for pattern in patterns for path in directory.glob(pattern))
     # The certificates in keys/ hold the host name. A node makes new ones when it starts.
     files = [file for file in files if "keys" not in (file.name, file.parent.name)]
@@ -157,8 +158,18 @@ def recorded_nodes(
     if servers:
         settings["raft"] = {"election_timeout": "10s"}  # the recording pauses the leader
     nodes = [VersionedNode(source, directory / f"node-{number}", version, settings, release) for number in (1, 2, 3)]
+    return _place(nodes, SOURCE_HOST)
+
+
+def nodes_without_gtids(source: SourceServer, directory: Path, versions: Sequence[Version]) -> list[VersionedNode]:
+    """Return the nodes of the recorded cluster whose source has no GTIDs."""
+    settings = {"storage": {"segment_bytes": "64KiB", "retention": {"max_age": None}}}
+    return _place([VersionedNode(source, directory / f"node-{n}", one, settings) for n, one in enumerate(versions, 1)])
+
+
+def _place(nodes: list[VersionedNode], source_host: str = "127.0.0.1") -> list[VersionedNode]:
     for number, node in enumerate(nodes, 1):
-        node.place = Placement(address=f"127.78.0.{number}", source=SOURCE_HOST)
+        node.place = Placement(address=f"127.78.0.{number}", source=source_host)
         node.raft_port = _RAFT_PORT
     return nodes
 

@@ -9,10 +9,13 @@ from pathlib import Path
 import pymysql
 from pymysql.constants import CLIENT
 
+from kingbus_node.dbserver.managed.polling import BOOT_TIME
 from kingbus_node.demo.servers.instance import Server
 
 _LOG_ENTRY = re.compile(r"^(?:\t|\d{6} [ \d]\d:\d\d:\d\d|\d{4}-\S+Z)\t *(\d+) ([A-Z][\w ]+)\t", re.MULTILINE)
 _LEAVES_NOTHING = re.compile(r"(?i)\s*(SELECT|SHOW|KILL|SET GLOBAL general_log)\b")
+_LOCK_CHECK = re.compile(r"IF\(GET_LOCK\(.*?'superseded'\)")  # it names the id of the command's session
+_RECORDED_BOOT = re.compile(r'(?<=\\"boot\\": )\d{10}')  # another time would mean that the server has restarted
 
 
 @contextmanager
@@ -23,7 +26,7 @@ def capture(server: Server, file: Path, **names: object) -> Iterator[None]:
     yield
     server.sql("SET GLOBAL general_log = OFF")
     text = log.read_bytes().decode(errors="surrogateescape")
-    for name, value in names.items():
+    for name, value in (names | {"port": server.port}).items():
         text = re.sub(rf"(?<!\d){re.escape(str(value))}(?!\d)", f"<{name}>", text)
     sessions, statements = set(), []
     for session, command, argument in zip(*[iter(_LOG_ENTRY.split(text)[1:])] * 3, strict=True):
@@ -36,7 +39,9 @@ def capture(server: Server, file: Path, **names: object) -> Iterator[None]:
 
 def replay(server: Server, file: Path, **names: object) -> None:
     """Send the statements that `capture` has saved. An open transaction is rolled back, as after a kill."""
+    names["port"] = server.port
     text = re.sub(r"<(\w+)>", lambda found: str(names.get(found[1], found[0])), file.read_text())
+    text = _LOCK_CHECK.sub("''", _RECORDED_BOOT.sub(lambda _: str(int(server.value(BOOT_TIME))), text))
     login = {"host": "127.0.0.1", "port": server.port, "user": "root", "ssl_disabled": True, "autocommit": True}
     sessions = {}
     with ExitStack() as stack:

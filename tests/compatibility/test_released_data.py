@@ -18,6 +18,7 @@ from compatibility.observe import (
     TIMEOUT,
     binlog_digests,
     call,
+    checksums,
     global_variables,
     has_copied_log,
     local_status,
@@ -54,7 +55,6 @@ from kingbus_node.archive.select_archive import open_archive
 from kingbus_node.archive.verify import ArchiveGap, walk
 from kingbus_node.cluster.filtered_replicas import Doubt, find_doubt
 from kingbus_node.config.loader import load_archive_config
-from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.releases import locked
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate, status
@@ -183,4 +183,4 @@ def test_released_archive_lists_verifies_and_restores(pool: Pool, release: str, 
             found=lambda: repr(status(server)),
         )
     assert executed_gtids(server) == expected.gtid_executed
-    assert {name: [table.rows, table.checksum] for name, table in table_sums(server).items()} == expected.tables
+    assert checksums(server) == expected.tables
