@@ -12,7 +12,8 @@ from kingbus_node import __version__
 from kingbus_node.admin import binlog_search, download
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.bodies import BootstrapRequest
-from kingbus_node.admin.health import WITH_FINDINGS, assess, from_rpc, to_rpc
+from kingbus_node.admin.health import assess, from_rpc, to_rpc
+from kingbus_node.util.last_release import WITH_FINDINGS
 from kingbus_node.api.binlogs import ArchiveStatus, BackupVerification, Binlog, BinlogPosition, RepairResult, Storage
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, QueryConnections, Status
 from kingbus_node.api.placement import Placement
@@ -114,7 +115,7 @@ class NodeBackend:
     is_stopping: Callable[[], bool]
 
     def __post_init__(self) -> None:
-        rpc.register(self.cluster, _HEALTH_RPC, lambda request: to_rpc(assess(self.status()), request))
+        rpc.register(self.cluster, _HEALTH_RPC, lambda _: to_rpc(assess(self.status())))
 
     @property
     def config(self) -> Config:

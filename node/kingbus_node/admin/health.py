@@ -44,9 +44,6 @@ from kingbus_node.util.problems import Message, Problem, Text
 from kingbus_node.util.suggestions import suggest
 from kingbus_node.util.typed_json import encode
 
-WITH_FINDINGS: Final = "findings"
-"""The health RPC's request for a response that includes the findings. Older nodes send None, and cannot parse them."""
-
 _ALL_IS_WELL: Final = "all is well"
 _MAX_SOURCE_LAG: Final = 60.0  # seconds, as in the alert KingbusSourceLagHigh
 _MAX_ARCHIVE_LAG: Final = 600.0  # seconds, as in the alert KingbusArchiveBehind
@@ -105,19 +102,16 @@ def combine(reports: Iterable[object], extra: Sequence[StatusProblem] = ()) -> H
     return _health("down" if down else "degraded", [*problems, *extra], warning)
 
 
-def to_rpc(health: Health, request: object) -> list[Json]:
+def to_rpc(health: Health) -> list[Json]:
     """Encode the leader's health as an RPC response, for a node that cannot reach the leader's admin API."""
-    if request != WITH_FINDINGS:
-        return [health.state, str(health.text)]
     return [health.state, str(health.text), encode(health.findings)]
 
 
 def from_rpc(response: object) -> Health | None:
-    """Decode the health that `to_rpc` encoded, with or without findings. Return None if the response is invalid."""
+    """Decode the health that `to_rpc` encoded. Return None if the response is invalid."""
     match response:
-        case ["healthy" | "degraded" | "down" as state, str(text), *rest]:
-            findings = decode_messages(rest[0]) if rest else []
-            return combine([{"state": state, "text": text, "findings": findings}])
+        case ["healthy" | "degraded" | "down" as state, str(text), findings]:
+            return combine([{"state": state, "text": text, "findings": decode_messages(findings)}])
         case _:
             return None
 

@@ -104,7 +104,7 @@ class RaftSettings(_Section):
     ``listen``: None for a single node, which opens no Raft port.
     ``copy_rate``: the limit in bytes per second for each node that copies this node's log; 0 for no limit.
     ``insecure``: accept any connection as a peer, without TLS.
-    ``peers``, ``join``: ignored; accepted so that configurations of release 0.1.0 still load.
+    ``peers``, ``join``: ignored; accepted because the operator of 0.6.0 writes them.
     """
 
     listen: Annotated[Address, with_default_port(RAFT_PORT)] | None = None

@@ -13,6 +13,9 @@ UPGRADE_ADVICE: Final = "Stop all nodes, upgrade them, and start them again: see
 FEATURE_FLAGS: Final = dict.fromkeys(("positions", "rejoin_key", "marked_dumps", "stall_causes", "audit"), "yes")
 """Entries of a greeting. Without them, 0.6.0 takes its peer for an older release."""
 
+WITH_FINDINGS: Final = "findings"
+"""The request of the health RPC. To any other, 0.6.0 responds without the findings."""
+
 ARGUMENTS_BY_POSITION: Final = {
     "promote": ("to", "accept_loss", "dry_run"),
     "take_over": ("to", "accept_loss", "application_stopped", "dry_run"),

@@ -9,7 +9,7 @@ from unit.admin.fakes import STATUS
 
 from kingbus_node.admin import health as health_module
 from kingbus_node.admin import peers
-from kingbus_node.admin.health import WITH_FINDINGS, assess, combine, from_rpc, to_rpc
+from kingbus_node.admin.health import assess, combine, from_rpc, to_rpc
 from kingbus_node.admin.peers import merge_status
 from kingbus_node.api.cluster import ConfigStatus, CopyProgress, Member, Status
 from kingbus_node.api.failover import NextFailover, Protection, ServerHealth
@@ -343,12 +343,10 @@ def test_long_node_names_do_not_push_the_problem_out_of_the_summary():
     assert (health.state, health.summary) == ("down", "3 nodes: no quorum, not serving replicas")
 
 
-def test_health_round_trips_over_rpc_in_old_and_new_format():
+def test_health_round_trips_over_rpc():
     health = assess(replace(HEALTHY, source=replace(REFUSED, error="this; or that")))
-    assert from_rpc(to_rpc(health, WITH_FINDINGS)) == health
-    assert to_rpc(health, None) == ["degraded", health.text]
-    assert from_rpc(["degraded", health.text]).text == health.text
-    assert from_rpc(to_rpc(assess(HEALTHY), WITH_FINDINGS)) == assess(HEALTHY)
+    assert from_rpc(to_rpc(health)) == health
+    assert from_rpc(to_rpc(assess(HEALTHY))) == assess(HEALTHY)
     assert from_rpc("nonsense") is None
 
 

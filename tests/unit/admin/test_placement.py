@@ -7,7 +7,7 @@ from rich.console import Console
 from unit.admin.fakes import STATUS
 
 from kingbus_node.admin.backend import Counters
-from kingbus_node.admin.health import WITH_FINDINGS, assess, combine, from_rpc, to_rpc
+from kingbus_node.admin.health import assess, combine, from_rpc, to_rpc
 from kingbus_node.admin.metrics import snapshot
 from kingbus_node.api.placement import PlacedMember, Placement
 from kingbus_node.cli.status import report
@@ -30,7 +30,7 @@ UNKNOWN = Placement("unknown", "no host is known")
 def test_risky_placement_stays_healthy_but_not_all_is_well(placement, text):
     leader = assess(replace(STATUS, placement=placement))
     merged = combine([asdict(leader), asdict(assess(STATUS))])
-    for health in (leader, merged, from_rpc(to_rpc(leader, WITH_FINDINGS))):
+    for health in (leader, merged, from_rpc(to_rpc(leader))):
         assert (health.state, health.text, health.summary) == ("healthy", text, text)
 
 

@@ -30,6 +30,7 @@ Taking a dump, whose SQL `dbserver.dba.sql_dump` writes:
 
 Filling a server:
 
+`fill_target`    the server that is filled, and what it keeps of its own
 `fill`           loads a dump under temporary settings, and proves the result
 `load`           the load itself, with the package `loading`
 `clone`          fills a server with MySQL's clone plugin

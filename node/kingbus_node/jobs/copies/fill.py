@@ -23,6 +23,7 @@ from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.accounts import account_warnings
 from kingbus_node.jobs.copies.dump_contents import DumpContents
 from kingbus_node.jobs.copies.external_accounts import FORGET_UNCOPIED, has_external_accounts, replace_accounts
+from kingbus_node.jobs.copies.fill_target import FillTarget
 from kingbus_node.jobs.copies.histograms import Histograms
 from kingbus_node.jobs.copies.inventory import LoadRecorder
 from kingbus_node.jobs.copies.journal import CommandRecord
@@ -75,12 +76,38 @@ class FillJournal(CommandRecord):
     backup: str = ""  # the `SqlDump.name`; '' if the server was loaded by other means
     server_id: str = ""  # the one that the command has set. A server that has another has restarted
     settings: dict[str, str] = field(default_factory=dict)  # the original values of those that were changed
-    # For a copy that goes by position: see `resume`. Older releases refuse a journal with these.
+    # For a copy that goes by position: see `resume`.
     position: str = field(default="", metadata={"sparse": True})  # FILE:POSITION of the copy, before any replication
     boot: int = field(default=0, metadata={"sparse": True})  # when the server had started, in Unix seconds
 
     def __post_init__(self) -> None:
         self.phase = Phase(self.phase)
+
+
+@dataclass(frozen=True, slots=True)
+class DumpOrigin:
+    """A dump, and its place in the binlog. That is asked for after the load, since a streamed dump has none before.
+
+    :ivar gtids: returns the server's new GTIDs
+    :ivar position: returns the dump's binlog file and position, or None if the source has GTIDs
+    :ivar only: if given, the dump has just these objects, and no accounts
+    :ivar lacks_data: the GTIDs claim more than the dump has, so the server is marked as different from the source
+    """
+
+    dump: SqlDump
+    gtids: Callable[[], ExecutedSet | PendingGtids]
+    position: Callable[[], FilePosition | None] = lambda: None
+    only: Scope | None = None
+    lacks_data: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LoadOptions:
+    """The program that loads a dump, and the user's choices for the load."""
+
+    client: ClientProgram
+    connections: int
+    accept_differences: bool
 
 
 def change_settings(session: DbaSession, record: FillJournal, wanted: Settings) -> None:
@@ -124,56 +151,29 @@ def change_back(session: DbaSession, originals: Settings, save: str, *last: str)
     session.assume(originals | after)
 
 
-def replace_data(
-    session: DbaSession,
-    client: ClientProgram,
-    dump: SqlDump,
-    gtids: Callable[[], ExecutedSet | PendingGtids],
-    record: FillJournal,
-    *,
-    connections: int = 0,
-    accept_differences: bool = False,
-    position: Callable[[], FilePosition | None] = lambda: None,
-    users: Collection[str] = (),
-    keep_login: bool = False,
-    shares_accounts: bool = True,
-    only: Scope | None = None,
-    lacks_data: bool = False,
-) -> FillReport:
+def replace_data(target: FillTarget, origin: DumpOrigin, record: FillJournal, options: LoadOptions) -> FillReport:
     """Empty a server that does not replicate, load the dump, compare the two, and then give the server its GTIDs.
 
     A load that an earlier run has completed is kept, unless it has failed its comparison and that is not accepted. One
     that was interrupted continues. Raises OperationError, such as CopyDiffersError, and ServerError.
-
-    :param gtids: returns the server's new GTIDs. It is called after the load, since a streamed dump has none before
-    :param position: likewise returns the dump's binlog file and position, or None if the source has GTIDs
-    :param users: the users that the command may log in as, besides the session's
-    :param keep_login: the session's account stays as it is, whatever the dump has
-    :param shares_accounts: see `OwnSource.shares_accounts`
-    :param only: if given, the dump has just these objects, and no accounts
-    :param lacks_data: the GTIDs claim more than the dump has, so the server is marked as different from the source
     """
+    session, dump, only = target.session, origin.dump, origin.only
+    accept_differences = options.accept_differences
     report = FillReport.read(session)
     expected = _read_fingerprints(dump, accept_differences=accept_differences)
     if has_whole_load(session, dump, accept_differences=accept_differences):
         _keep_earlier_load(session, report)
     else:
-        # `only` is given by a restore of single tables, and `keep_login` by a restore into a scratch server.
-        own = None
-        if not only:
-            own = OwnParts.remember(
-                session, record.command, users, keep_login=keep_login, shares_accounts=shares_accounts
-            )
+        own = None if only else target.remember_own_parts()
         kept, rest = _split_off_loaded_tables(session, dump, expected, only)
         with _noting_failure(session, dump):
-            report = _load(session, client, rest, own, connections, kept)
-        report.gtids = str(gtids())
-        report.position = str(position() or "")
+            report = _load(session, options.client, rest, own, options.connections, kept)
+        report.gtids = str(origin.gtids())
+        report.position = str(origin.position() or "")
         session.run(report.statement())
         if expected is _NoFingerprints.ABSENT:  # a streamed dump has its fingerprints only now
             expected = _read_fingerprints(dump, accept_differences=False)
-    # A restore sets this if it loads only some tables, or a dump file that has only a part of its server.
-    if lacks_data:
+    if origin.lacks_data:
         set_mark(session, Mark.DIFFERS)
     # The only other state here is ACCEPTED: an earlier run has compared this load, and has found differences.
     if report.proof is Proof.LOADED:

@@ -56,9 +56,19 @@ from kingbus_node.jobs.copies.clauses import as_clause
 from kingbus_node.jobs.copies.clone import CloneFailedError, bounds_problem, clone, put_back, stored_report
 from kingbus_node.jobs.copies.cluster import ClusterView
 from kingbus_node.jobs.copies.donor import StreamedDump
-from kingbus_node.jobs.copies.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
+from kingbus_node.jobs.copies.fill import (
+    DumpOrigin,
+    FillJournal,
+    LoadOptions,
+    Phase,
+    SqlDump,
+    change_back,
+    change_settings,
+    replace_data,
+)
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.jobs.copies.fill_proof import record_fill
+from kingbus_node.jobs.copies.fill_target import FillTarget
 from kingbus_node.jobs.copies.inventory import record_databases
 from kingbus_node.jobs.copies.journal import Command
 from kingbus_node.jobs.copies.load import end_earlier_load, find_client
@@ -304,16 +314,12 @@ class NewReplica:
             )
         else:
             self._observer.step(f"Clone {plan.donor.address}, which is faster than a dump and keeps every bit")
+        return self._target(plan.record).prepare_for_clone()
+
+    def _target(self, record: FillJournal) -> FillTarget:
         users = [self._logins.for_copies.user]
         shares_accounts = self._cluster.source_kind.shares_accounts
-        own = OwnParts.remember(session, plan.record.command, users, shares_accounts=shares_accounts)
-        if own.accounts:
-            self._observer.note(
-                f"The clone deletes the server's own accounts {', '.join(map(str, own.accounts))}. Only this run can "
-                "put them back, so if it ends before the server has restarted, create them again."
-            )
-        session.run(FillReport().statement())  # replaces the report on any earlier copy
-        return own
+        return FillTarget(self._session, record.command, users, shares_accounts=shares_accounts)
 
     def _clone(self, plan: ClonePlan, own_parts: OwnParts, purpose: Purpose, stack: contextlib.ExitStack) -> FinalPlan:
         """Clone the donor or the backup, and return the plan for the rest. If the clone fails, that plan has a dump."""
@@ -460,18 +466,13 @@ class NewReplica:
                 return gtids
             return with_abandoned(gtids, self._cluster.state)
 
-        return replace_data(
-            self._session,
-            find_client(self._session),
-            dump,
-            server_gtids,
-            plan.record,
+        origin = DumpOrigin(dump, server_gtids, lambda: binlog_position(plan))
+        options = LoadOptions(
+            client=find_client(self._session),
             connections=self._options.connections,
             accept_differences=self._options.accept_differences,
-            position=lambda: binlog_position(plan),
-            users=[self._logins.for_copies.user],
-            shares_accounts=self._cluster.source_kind.shares_accounts,
         )
+        return replace_data(self._target(plan.record), origin, plan.record, options)
 
     def _skip_abandoned(self, plan: FinalPlan) -> None:
         """Make the server count as executed the GTIDs that a forced switch of a MySQL source has abandoned.

@@ -34,7 +34,8 @@ from kingbus_node.dbserver.facts.gtids import read_gtids
 from kingbus_node.dbserver.facts.tables import read_table
 from kingbus_node.jobs.copies import journal
 from kingbus_node.jobs.copies.clone import StoredClone, bounds_problem, clone, put_back, stored_report
-from kingbus_node.jobs.copies.fill import Phase, change_back, change_settings, replace_data
+from kingbus_node.jobs.copies.fill import DumpOrigin, LoadOptions, Phase, change_back, change_settings, replace_data
+from kingbus_node.jobs.copies.fill_target import FillTarget
 from kingbus_node.jobs.copies.inventory import record_databases, record_objects
 from kingbus_node.jobs.copies.load import end_earlier_load
 from kingbus_node.jobs.copies.own_parts import OwnParts
@@ -339,14 +340,7 @@ class RestoreInto:
         change_settings(session, record, _ONLY_OUR_WRITES)
         record_databases(session)
         self._channel.remove()
-        session.run(FillReport().statement())
-        own = OwnParts.remember(session, record.command, [stored.login.user], keep_login=record.spare)
-        if own.accounts and not record.spare:
-            session.observer.note(
-                f"The clone deletes the server's own accounts {', '.join(map(str, own.accounts))}. Only this run can "
-                "put them back, so if it ends before the server has restarted, create them again."
-            )
-        return own
+        return FillTarget(session, record.command, [stored.login.user], is_spare=record.spare).prepare_for_clone()
 
     def _settle_clone[Plan: (LoadDumpPlan, ClonePlan, ReplayOnlyPlan)](
         self, plan: Plan, own: OwnParts | None = None
@@ -395,18 +389,12 @@ class RestoreInto:
         if listener is not None and not plan.replay.is_empty:
             # Test before the long load that the server can connect to this command.
             listener.try_connection()
-        replace_data(
-            self._session,
-            plan.client,
-            plan.dump,
-            lambda: plan.start.position,
-            record,
-            accept_differences=plan.request.accept_differences,
-            keep_login=record.spare,
-            only=None if plan.tables is None else plan.tables.loads,
-            lacks_data=plan.lacks_data,
-            connections=plan.request.connections,
+        only = None if plan.tables is None else plan.tables.loads
+        origin = DumpOrigin(plan.dump, lambda: plan.start.position, only=only, lacks_data=plan.lacks_data)
+        options = LoadOptions(
+            client=plan.client, connections=plan.request.connections, accept_differences=plan.request.accept_differences
         )
+        replace_data(FillTarget(self._session, record.command, is_spare=record.spare), origin, record, options)
         record_databases(self._session)
 
     def _replay(self, plan: LoadDumpPlan | ReplayOnlyPlan, record: RestoreJournal, listener: Listener | None) -> None:
