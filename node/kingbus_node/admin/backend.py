@@ -13,7 +13,6 @@ from kingbus_node.admin import binlog_search, download
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.health import assess, from_rpc, to_rpc
-from kingbus_node.util.last_release import WITH_FINDINGS
 from kingbus_node.api.binlogs import ArchiveStatus, BackupVerification, Binlog, BinlogPosition, RepairResult, Storage
 from kingbus_node.api.cluster import BootstrapResult, ConfigStatus, Health, QueryConnections, Status
 from kingbus_node.api.placement import Placement
@@ -51,6 +50,7 @@ from kingbus_node.store.source_variables import encrypts_binlog
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.certificates import earliest_expiry
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.util.last_release import WITH_FINDINGS
 from kingbus_node.util.older_texts import read_message
 from kingbus_node.util.problems import Message, Problem, Text
 from kingbus_node.util.server_text import cut_older_text

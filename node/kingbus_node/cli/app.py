@@ -19,6 +19,12 @@ from kingbus_node.cli.typed import TYPED, remember_words
 from kingbus_node.util.startup import limit_blas_threads, loading_modules
 from kingbus_node.util.suggestions import Suggestion, mention
 from kingbus_node.util.system import is_linux, needs_linux
+lazy from kingbus_node.binlog.constants import Flavor
+lazy from kingbus_node.cli.job import WorkLeftError
+lazy from kingbus_node.cli.output import printable
+lazy from kingbus_node.demo.failover import FailoverDemo
+lazy from kingbus_node.demo.leader_loss import LeaderLossDemo
+lazy from kingbus_node.demo.recovery import RecoveryDemo
 
 _MODULES: Final = {
     "archive": "archive",
@@ -113,13 +119,11 @@ class _LazyGroup(click.Group):
 
     def invoke(self, ctx: click.Context) -> object:
         try:
-            return super().invoke(ctx)
+            with needs_node_extra():
+                return super().invoke(ctx)
         except click.UsageError:
             raise  # it quotes only the user's own input
         except (click.ClickException, AdminError) as error:
-            from kingbus_node.cli.job import WorkLeftError
-            from kingbus_node.cli.output import printable
-
             message = printable(error, lines=True)
             if isinstance(error, WorkLeftError):
                 raise WorkLeftError(message) from error
@@ -162,7 +166,7 @@ def node(path: Path) -> None:
     SIGTERM and SIGINT shut it down gracefully, with exit code 0. A second signal stops it at once.
     """
     _require_linux(mention("node"))
-    with needs_node_extra(), loading_modules():
+    with loading_modules():
         from kingbus_node.jobs.cluster_files.host_copy import follow_shared_files
         from kingbus_node.kube.read_token import use_mounted_read_token
         from kingbus_node.node import run
@@ -206,12 +210,6 @@ def demo(flavor: str, seconds: float | None, failover: bool, recover: bool) -> N
     if failover and recover:
         raise click.UsageError("give only one of --failover and --restore")
     _require_linux(mention("demo"))
-    with needs_node_extra():
-        from kingbus_node.binlog.constants import Flavor
-        from kingbus_node.demo.failover import FailoverDemo
-        from kingbus_node.demo.leader_loss import LeaderLossDemo
-        from kingbus_node.demo.recovery import RecoveryDemo
-
     if recover:
         scenario: RecoveryDemo | FailoverDemo | LeaderLossDemo = RecoveryDemo(seconds or 4)
     elif failover:

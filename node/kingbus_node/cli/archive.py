@@ -8,7 +8,6 @@ import click
 from kingbus_node.api.binlogs import ArchiveStatus, BackupVerification
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, print_cold, with_job
 from kingbus_node.cli.options import archive_option, node_file_option
 from kingbus_node.cli.output import (
@@ -25,6 +24,8 @@ from kingbus_node.cli.output import (
 from kingbus_node.cli.times import parse_range
 from kingbus_node.util.listing import counted
 from kingbus_node.util.signals import interruptible
+lazy from kingbus_node.archive.verify import Verification
+lazy from kingbus_node.jobs.recovery.backup.verify import open_to_verify, verify_archive
 
 
 @click.group()
@@ -116,9 +117,6 @@ def verify(job: JobOptions, when: str | None, until: str | None, list_cold: bool
     `kingbus verify`. To compare a replica's data with the source's, use `kingbus replicas verify`.
     """
     since, end = parse_range(when, until)
-    with needs_node_extra():
-        from kingbus_node.archive.verify import Verification
-        from kingbus_node.jobs.recovery.backup.verify import open_to_verify, verify_archive
     check = Verification(on_cold=print_cold if list_cold else None)
     lines = []
     with job.running() as context, interruptible():

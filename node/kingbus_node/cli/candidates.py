@@ -3,12 +3,11 @@
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import discard_unlogged_option, fill_options, gtid_position_option
 from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import Duration, ServerAddress, defaults_file_option, directory_option
@@ -19,9 +18,10 @@ from kingbus_node.cli.source_rejoin import exit_if_refused
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Text
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.changes.candidates.add import AddCandidateResult
+lazy from kingbus_node.cli.candidates_verify import compare_candidates
+lazy from kingbus_node.jobs.changes.candidates import add, retire, tune
+lazy from kingbus_node.jobs.changes.candidates.add import AddCandidateResult
+lazy from kingbus_node.jobs.changes.candidates.preferences import Preferences
 
 _dry_run_option: Final = click.option(
     "--dry-run", is_flag=True, help="Print the steps and the SQL, but change nothing."
@@ -114,9 +114,6 @@ def add_candidate(
         raise click.UsageError("--discard-unlogged needs --replace")
     if zone is not None and (not zone.strip() or "=" in zone or "," in zone):
         raise click.UsageError("--zone needs only the name of a zone, such as --zone west")
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.candidates import add
-        from kingbus_node.jobs.changes.candidates.preferences import Preferences
     request = add.AddCandidateRequest(
         server,
         fill,
@@ -174,8 +171,6 @@ def tune_candidate(job: JobOptions, server: Address, form: Format) -> None:
     On MariaDB, the source must log rows and not statements. Add the printed lines to my.cnf.
     `kingbus failover off` restores the earlier values.
     """
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.candidates import tune
     with job.running(server) as context:
         changed = tune.tune_candidate(context, tune.TuneRequest(server)).changed
         settings = ", ".join(f"{name} = {value}" for name, value in changed.items())
@@ -207,8 +202,6 @@ def verify_candidates(job: JobOptions, form: Format, timeout: float) -> None:
     It checks no stored binlogs or backups. For those, use `kingbus verify` (a node's disk), `kingbus archive verify`
     (object storage) or `kingbus backup verify` (a test restore).
     """
-    with needs_node_extra():
-        from kingbus_node.cli.candidates_verify import compare_candidates
     sys.exit(compare_candidates(job, form, timeout))
 
 
@@ -227,8 +220,6 @@ def retire_candidate(job: JobOptions, server: Address, form: Format) -> None:
     applications). If the server is gone, the cluster stops keeping binlogs for it. If the command is interrupted, run
     it again.
     """
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.candidates import retire
     with job.running(server) as context:
         result = retire.retire_candidate(context, retire.RetireCandidateRequest(server))
         if result.work_left:

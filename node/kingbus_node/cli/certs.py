@@ -4,9 +4,9 @@ from pathlib import Path
 
 import click
 
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import DIR
 from kingbus_node.cli.output import Format, output_option, print_result
+lazy from kingbus_node.cluster.transport.certificates import CertificatesError, create_certificates
 
 
 @click.command()
@@ -30,8 +30,6 @@ def certs(hosts: tuple[str, ...], directory: Path, form: Format) -> None:
     The first run also creates a CA, which later runs reuse. Nothing is overwritten. Copy to each node the directory
     named after its host. Keep ca.key private: it can issue certificates that the cluster trusts.
     """
-    with needs_node_extra():
-        from kingbus_node.cluster.transport.certificates import CertificatesError, create_certificates
     try:
         expiry = create_certificates(directory, hosts)
     except (CertificatesError, OSError) as error:

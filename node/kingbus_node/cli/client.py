@@ -17,6 +17,7 @@ from kingbus_node.cli.options import FILE, all_of, default_directory
 from kingbus_node.cli.spinner import waiting
 from kingbus_node.util.addresses import ADMIN_PORT, with_port
 from kingbus_node.util.problems import Text
+lazy from kingbus_node.cli.output import printable
 
 TOKEN = "token"
 _TYPED = ParameterSource.COMMANDLINE
@@ -27,8 +28,6 @@ class _Terminal(Display):
         return waiting(f"waiting for {url}")
 
     def warn(self, text: Text) -> None:
-        from kingbus_node.cli.output import printable  # it loads rich, which a node's start does without
-
         click.echo(printable(text), err=True)
 
 

@@ -4,21 +4,24 @@ import sys
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import FILE, default_directory, directory_option
 from kingbus_node.cli.output import Format, Report, output_option, print_data, printable, show, text
 from kingbus_node.util.files import is_dir
 from kingbus_node.util.problems import Text
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.cluster_files.check import Findings
-    from kingbus_node.jobs.cluster_files.files import Document
+lazy from kingbus_node.cli.config_tables import parse_table, table_access
+lazy from kingbus_node.config.loader import ConfigError
+lazy from kingbus_node.dbserver.dba.errors import OperationError
+lazy from kingbus_node.jobs.changes.apply import apply_files
+lazy from kingbus_node.jobs.cluster_files.apply.rollout import RolloutOptions
+lazy from kingbus_node.jobs.cluster_files.check import Findings, check_directory, check_node_file
+lazy from kingbus_node.jobs.cluster_files.files import ClusterFiles, Document
+lazy from kingbus_node.jobs.cluster_files.host_copy import missing_edits
+lazy from kingbus_node.jobs.cluster_files.layout import flatten
 
 
 @click.group()
@@ -53,9 +56,6 @@ def apply_config(
     The command uses SSH as root, or sudo for a single node on this machine. It needs neither for nodes that read their
     files directly from the --to directory. If such a node must be restarted, the command says so and exits with 3.
     """
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.apply import apply_files
-        from kingbus_node.jobs.cluster_files.apply.rollout import RolloutOptions
     request = RolloutOptions(hosts, start=start, overwrite=overwrite, from_script=keep_layout, edited=True)
     with job.running(job.directory, script=form == "table") as context:
         result = apply_files(context, request)
@@ -89,13 +89,6 @@ def check(path: Path | None, tables: Sequence[str], form: Format) -> None:
     """
     if path is None and not is_dir(default_directory()):
         raise click.UsageError("Missing option '--config'. Or run `. cluster/env`, which names the cluster's directory")
-    with needs_node_extra():
-        from kingbus_node.cli.config_tables import parse_table, table_access
-        from kingbus_node.config.loader import ConfigError
-        from kingbus_node.dbserver.dba.errors import OperationError
-        from kingbus_node.jobs.cluster_files.check import check_directory, check_node_file
-        from kingbus_node.jobs.cluster_files.files import ClusterFiles
-        from kingbus_node.jobs.cluster_files.host_copy import missing_edits
     try:
         names = [parse_table(table) for table in tables]
     except ValueError as error:
@@ -125,8 +118,6 @@ def check(path: Path | None, tables: Sequence[str], form: Format) -> None:
 
 
 def _report(found: Findings) -> Report:
-    from kingbus_node.jobs.cluster_files.layout import flatten
-
     report = Report()
     keys = ["user", "has_password", "require_tls", "privileges", "query_as"]
     if any(user["keep_table_ids"] for user in found.users):

@@ -1,4 +1,4 @@
-"""The error for commands that need the ``node`` extra of the distribution."""
+"""The error for commands that need the ``node`` extra of the distribution. They import those modules lazily."""
 
 import contextlib
 from collections.abc import Iterator

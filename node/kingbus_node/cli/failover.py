@@ -8,12 +8,12 @@ import click
 
 from kingbus_node.cli.aliases import FAILOVER_ALIASES
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.cli.source import source
 from kingbus_node.util.suggestions import suggest
+lazy from kingbus_node.jobs.changes.candidates.turn_off import turn_failover_off
 
 
 @click.group()
@@ -52,8 +52,6 @@ def turn_off(job: JobOptions, form: Format) -> None:
     replicating. If the command is interrupted, run it again. If manual steps remain, such as editing my.cnf, it lists
     them and exits with 3.
     """
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.candidates.turn_off import turn_failover_off
     with job.running() as context:
         result = turn_failover_off(context)
         if result.work_left:

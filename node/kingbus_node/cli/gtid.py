@@ -4,8 +4,8 @@ import click
 
 from kingbus_node.api.client import AdminClient
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.output import Format, output_option, print_result, printable, text
+lazy from kingbus_node.cli import gtid_sets
 
 
 @click.group()
@@ -44,8 +44,6 @@ def purged(client: AdminClient, form: Format) -> None:
 @output_option
 def subtract(a: str, b: str, form: Format) -> None:
     """Print the GTIDs that are in set A and not in set B. For MariaDB, print the GTIDs of A that are ahead of B."""
-    with needs_node_extra():
-        from kingbus_node.cli import gtid_sets
     left = gtid_sets.subtract(a, b)
     print_result({"gtids": left}, form, left)
 
@@ -57,8 +55,6 @@ def subtract(a: str, b: str, form: Format) -> None:
 @click.pass_context
 def contains(context: click.Context, a: str, b: str, form: Format) -> None:
     """Check whether GTID set A contains all of set B. Exit with 0 if it does, and with 1 if not."""
-    with needs_node_extra():
-        from kingbus_node.cli import gtid_sets
     found = not gtid_sets.subtract(b, a)
     print_result({"contains": found}, form, text(found))
     context.exit(0 if found else 1)

@@ -4,11 +4,11 @@ from typing import Literal
 
 import click
 
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.util.addresses import Address
+lazy from kingbus_node.jobs.changes.install_plugin import InstallPluginRequest, install_server_plugin
 
 
 @click.command("install-plugin")
@@ -33,8 +33,6 @@ def install_plugin(
     works on a read-only replica. If there is no safe way, it changes nothing, prints the line for my.cnf, and exits
     with 3.
     """
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.install_plugin import InstallPluginRequest, install_server_plugin
     with job.running(server) as context:
         if install_server_plugin(context, InstallPluginRequest(server, plugin, accept_hang_risk)):
             action = "installed"

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field, fields
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
@@ -18,10 +18,16 @@ from kingbus_node.cli.output import printable
 from kingbus_node.util.problems import Message
 from kingbus_node.util.server_text import is_known
 from kingbus_node.util.signals import catch_shutdown_signals, interruptible
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.cluster_files.location import ClusterDirectory
-    from kingbus_node.jobs.context import JobContext
+lazy from kingbus_node.archive.cold import ThawNeededError
+lazy from kingbus_node.cli.progress import Progress
+lazy from kingbus_node.config.loader import ConfigError
+lazy from kingbus_node.dbserver.dba.errors import OperationError, Reason
+lazy from kingbus_node.dbserver.errors import Disconnected, QueryError, ServerError
+lazy from kingbus_node.jobs.cluster_files.host_copy import missing_edits
+lazy from kingbus_node.jobs.cluster_files.location import ClusterDirectory
+lazy from kingbus_node.jobs.context import JobContext
+lazy from kingbus_node.store.errors import StoreError
+lazy from kingbus_node.util import logging_setup
 
 WORK_LEFT: Final = 3
 """The exit code if a server needs a restart, or another change that is left to the DBA."""
@@ -59,17 +65,6 @@ class JobOptions:
         Errors of a server are about `server`. Without `script`, the command prints the result of a dry run itself.
         It needs the ``node`` extra.
         """
-        from kingbus_node.archive.cold import ThawNeededError
-        from kingbus_node.cli.progress import Progress
-        from kingbus_node.config.loader import ConfigError
-        from kingbus_node.dbserver.dba.errors import OperationError, Reason
-        from kingbus_node.dbserver.errors import Disconnected, ServerError
-        from kingbus_node.jobs.cluster_files.host_copy import missing_edits
-        from kingbus_node.jobs.cluster_files.location import ClusterDirectory
-        from kingbus_node.jobs.context import JobContext
-        from kingbus_node.store.errors import StoreError
-        from kingbus_node.util import logging_setup
-
         logging_setup.configure("warning", "text")
         if self.config is not None and (warning := missing_edits(self.config)):
             click.echo(f"Warning: {printable(warning)}", err=True)
@@ -111,8 +106,6 @@ def _whole_message(error: BaseException | None) -> str:
     """Return a line with the server's message that `error` has left out, or ''. Only a terminal gets it, because any
     other output may be a log.
     """
-    from kingbus_node.dbserver.errors import QueryError
-
     while error is not None and not isinstance(error, QueryError):
         error = error.__cause__
     if error is None or is_known(error.code, error.whole_text) or not sys.stderr.isatty():

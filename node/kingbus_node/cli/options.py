@@ -12,6 +12,7 @@ import click
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.files import is_dir
 from kingbus_node.util.units import UnitError, format_duration, parse_duration
+lazy from kingbus_node.binlog.table_names import split_pattern
 
 DIRECTORY: Final = "cluster"
 _DIRECTORY_VARIABLE: Final = "KINGBUS_CLUSTER_DIR"
@@ -140,8 +141,6 @@ def table_option[Command: Callable[..., object]](
 
 
 def _check_patterns(_context: click.Context, _option: click.Parameter, patterns: Sequence[str]) -> Sequence[str]:
-    from kingbus_node.binlog.table_names import split_pattern
-
     try:
         for pattern in patterns:
             split_pattern(pattern)

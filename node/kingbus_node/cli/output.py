@@ -16,6 +16,7 @@ from rich.cells import cell_len
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.table import Table
 from rich.text import Text
+lazy import yaml
 
 from kingbus_node.cli.typed import spelling
 from kingbus_node.util import problems
@@ -73,7 +74,6 @@ def as_json(value: object, *, indent: int | None = None) -> str:
 
 def _as_yaml(value: object) -> str:
     """Return readable YAML in which all control characters are escaped. As in JSON, a message has its neutral form."""
-    import yaml
 
     class Dumper(yaml.SafeDumper):
         """Takes the representer for messages, which would otherwise apply to all users of the library."""

@@ -2,21 +2,19 @@
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.changes.passwords.changes import RotatedSecret
+lazy from kingbus_node.jobs.changes.passwords.changes import RotatedSecret, discard_passwords, rotate_passwords
+lazy from kingbus_node.jobs.changes.passwords.nodes import describe_readers
+lazy from kingbus_node.jobs.changes.passwords.rotation import OldSecret, PasswordsRequest
 
 _names_argument = click.argument("names", metavar="[NAME]...", nargs=-1)
 _replica_option = click.option(
@@ -98,9 +96,6 @@ def rotate(
         raise click.UsageError("--keep-old and --discard-old exclude each other")
     if password_file is not None and len(names) != 1:
         raise click.UsageError("--password-file needs exactly one NAME")
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.passwords.changes import rotate_passwords
-        from kingbus_node.jobs.changes.passwords.rotation import OldSecret, PasswordsRequest
     if keep_old:
         old = OldSecret.LATER
     elif discard_old:
@@ -132,8 +127,6 @@ def _describe_changed(secret: RotatedSecret) -> str:
 
 
 def _describe_kept(rotated: Sequence[RotatedSecret]) -> Iterator[Text]:
-    from kingbus_node.jobs.changes.passwords.nodes import describe_readers
-
     for kept in (one for one in rotated if one.is_old_valid):
         users = f", and may be in use by {describe_readers(kept.old_readers)}" if kept.old_readers else ""
         replicas = " With --replica HOST:PORT, that also gives a replica the new one." if kept.old_readers else ""
@@ -167,9 +160,6 @@ def discard(
     It refuses while a replica or CDC tool is connected with that password.
     """
     _require_names(names, everything=everything)
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.passwords.changes import discard_passwords
-        from kingbus_node.jobs.changes.passwords.rotation import PasswordsRequest
     with job.running("the source") as context:
         discarded = discard_passwords(context, PasswordsRequest(names, replicas, force))
         lines = [f"The old password of {name} is no longer valid." for name in discarded if not job.dry_run]

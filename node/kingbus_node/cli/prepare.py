@@ -4,12 +4,11 @@ import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import accept_difference_option
 from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import DIRECTORY, ServerAddress, defaults_file_option, new_directory_option
@@ -17,9 +16,11 @@ from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.cli.typed import spelling
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.suggestions import FOR_PLUGIN, shell_words, suggest
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.changes.prepare.preparation import PrepareResult
+lazy from kingbus_node.jobs.changes.prepare.job import prepare_source as run_job
+lazy from kingbus_node.jobs.changes.prepare.preparation import PrepareResult
+lazy from kingbus_node.jobs.changes.prepare.request import PrepareRequest
+lazy from kingbus_node.jobs.cluster_files import kubernetes
+lazy from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER
 
 
 def _user(text: str) -> str:
@@ -158,9 +159,6 @@ def prepare_source(job: JobOptions, form: Format, server: Address, **options: An
     Without failover, the command also works on a cloud service such as RDS, with that service's administrator account.
     Name the primary as SOURCE: the new account replicates from there to all replicas and group members.
     """
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.prepare.job import prepare_source as run_job
-        from kingbus_node.jobs.changes.prepare.request import PrepareRequest
     if bool(options["standby_of"]) != bool(options["standby_defaults_file"]):
         raise click.UsageError("give --standby-of and --standby-defaults-file together")
     request = PrepareRequest(server, directory=job.directory, **options)
@@ -184,9 +182,6 @@ def prepare_source(job: JobOptions, form: Format, server: Address, **options: An
 
 def _next_commands(result: PrepareResult) -> Iterator[str]:
     """Yield the command lines that start or update the nodes, and then those that make each candidate a replica."""
-    from kingbus_node.jobs.cluster_files import kubernetes
-    from kingbus_node.jobs.cluster_files.files import CONFIGURATION, MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER
-
     files = result.files
     source = result.servers[0].address
     to = () if files.directory == Path(DIRECTORY) else ("--to", files.directory)

@@ -12,7 +12,6 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.api.connection import AdminError
 from kingbus_node.api.replicas import Replica
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import fill_options, gtid_position_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
@@ -39,6 +38,13 @@ from kingbus_node.cli.output import (
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Text
+lazy from kingbus_node.cli.replicas_verify import EXIT_CODES, print_failure, print_verdict
+lazy from kingbus_node.jobs.changes.node_accounts import set_up_listed_replica
+lazy from kingbus_node.jobs.copies.add import AddReplicaRequest, add_replica
+lazy from kingbus_node.jobs.copies.attach import describe_lag
+lazy from kingbus_node.jobs.copies.report import FillReport
+lazy from kingbus_node.jobs.copies.verify.replica import VerifyReplicaRequest, verify_replica
+lazy from kingbus_node.jobs.copies.verify.verdict import Outcome
 
 _COLUMNS = ("replica", "server id", "host", "user", "version", "sent up to", "not sent", "send lag", "node")
 _ALL_COLUMNS = ("replica", "server id", "host", "user", "sent up to", "not sent", "last seen", "node")
@@ -95,11 +101,6 @@ def add(
     """
     if job.dry_run and form != "table":
         raise click.UsageError("--dry-run prints SQL, so it excludes --output")
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.node_accounts import set_up_listed_replica
-        from kingbus_node.jobs.copies.add import AddReplicaRequest, add_replica
-        from kingbus_node.jobs.copies.attach import describe_lag
-        from kingbus_node.jobs.copies.report import FillReport
     with job.running(server) as context:
         if password_file is None and not context.cluster.files().exists:
             raise click.UsageError(
@@ -158,10 +159,6 @@ def verify(job: JobOptions, form: Format, server: Address, tables: Sequence[str]
     # A standby of another cluster can be compared only with a server of that cluster.
     if options["clears_mark"] and options["against"] is not None and not _is_standby(job.client):
         raise click.UsageError("--clear-mark needs a comparison with the source, so it excludes --against")
-    with needs_node_extra():
-        from kingbus_node.cli.replicas_verify import EXIT_CODES, print_failure, print_verdict
-        from kingbus_node.jobs.copies.verify.replica import VerifyReplicaRequest, verify_replica
-        from kingbus_node.jobs.copies.verify.verdict import Outcome
     request = VerifyReplicaRequest(server, patterns=tables, **options)
     try:
         with job.running(f"cannot compare {server}", again="Run the same command again") as context:

@@ -7,12 +7,11 @@ from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import accept_difference_option, connections_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
@@ -30,13 +29,14 @@ from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.files import whole_file
 from kingbus_node.util.startup import loading_modules
 from kingbus_node.util.suggestions import Spelling, shell_words, suggest
-
-if TYPE_CHECKING:
-    from kingbus_node.dbserver.dba.observer import Observer
-    from kingbus_node.jobs.recovery.restore.job import ServeRequest
-    from kingbus_node.jobs.recovery.restore.served_log import Restore
-    from kingbus_node.jobs.recovery.restore.target import RestoreTarget
-    from kingbus_node.serve.connections import ReplicaReport
+lazy from kingbus_node.binlog.position import FilePosition
+lazy from kingbus_node.dbserver.dba.errors import OperationError
+lazy from kingbus_node.dbserver.dba.observer import Observer
+lazy from kingbus_node.jobs.recovery.restore.job import ServeRequest, serve_restore
+lazy from kingbus_node.jobs.recovery.restore.served_log import Restore
+lazy from kingbus_node.jobs.recovery.restore.tables.selection import parse_patterns
+lazy from kingbus_node.jobs.recovery.restore.target import RestoreTarget
+lazy from kingbus_node.serve.connections import ReplicaReport
 
 _POLL_INTERVAL: Final = 1.0
 _PORT: Final = 3307
@@ -151,7 +151,7 @@ def restore(
             "--source-defaults-file": source_defaults_file is not None,
         },
     )
-    with needs_node_extra(), loading_modules():
+    with loading_modules():
         from kingbus_node.cli.restore_into import print_plan, print_restore
         from kingbus_node.jobs.changes.node_accounts import set_up_restored_source
         from kingbus_node.jobs.recovery.restore.job import RestoreServerRequest, ServeRequest, restore_server
@@ -193,8 +193,6 @@ def _check_options(into: str | None, sql: Path | None, needing_into: Mapping[str
 
 
 def _table_patterns(tables: tuple[str, ...]) -> tuple[str, ...]:
-    from kingbus_node.jobs.recovery.restore.tables.selection import parse_patterns
-
     try:
         return parse_patterns(tables).include
     except ValueError as error:
@@ -212,9 +210,6 @@ def _target(
     until: str | None, until_gtid: str | None, before_gtid: str | None, until_position: str | None
 ) -> RestoreTarget:
     """Return the target that the options name. Print a time as it was understood, because its zone may surprise."""
-    from kingbus_node.binlog.position import FilePosition
-    from kingbus_node.jobs.recovery.restore.target import RestoreTarget
-
     if sum(value is not None for value in (until, until_gtid, before_gtid, until_position)) > 1:
         raise click.UsageError("give only one of --until, --until-gtid, --before-gtid and --until-position")
     position = None if until_position is None else FilePosition.match(until_position)
@@ -237,8 +232,6 @@ def _target(
 
 def _serve(job: JobOptions, request: ServeRequest, sql: Path | None, form: Format) -> None:
     """Run the command without --into: serve the binlogs until Ctrl-C."""
-    from kingbus_node.jobs.recovery.restore.job import serve_restore
-
     with (
         job.running(again="Run the same command again") as context,
         serve_restore(context, request) as (recovery, statements),
@@ -250,8 +243,6 @@ def _show_serving(
     request: ServeRequest, recovery: Restore, statements: str, sql: Path | None, form: Format, observer: Observer
 ) -> None:
     """Print or write the SQL script, and then the servers' progress until Ctrl-C."""
-    from kingbus_node.dbserver.dba.errors import OperationError
-
     if recovery.end is None:
         note = f"The archive ends at {recovery.describe_end()}, and all of it is served."
         if request.target.timestamp is not None:

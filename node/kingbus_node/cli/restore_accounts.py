@@ -6,12 +6,12 @@ from pathlib import Path
 import click
 
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import WORK_LEFT, JobOptions, with_job
 from kingbus_node.cli.options import FILE, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, output_option, print_outcome
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
+lazy from kingbus_node.jobs.changes import restore_accounts as accounts
 
 
 @click.command("restore-accounts")
@@ -38,8 +38,6 @@ def restore_accounts(job: JobOptions, form: Format, fallback_file: Path | None, 
     as with FLUSH PRIVILEGES. The command needs no running node, works on fenced servers, and writes nothing to a
     binlog. If it cannot log in to some servers, it repairs the others and exits with 3.
     """
-    with needs_node_extra():
-        from kingbus_node.jobs.changes import restore_accounts as accounts
     with job.running() as context:
         result = accounts.restore_accounts(context, accounts.RestoreAccountsRequest(fallback_file, login_hosts))
         names = [str(server) for server in result.servers]

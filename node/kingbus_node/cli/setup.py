@@ -5,20 +5,22 @@ import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import new_directory_option
 from kingbus_node.cli.output import Format, output_option, print_result, printable
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import shell_words, suggest
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.changes.setup import SetupResult
-    from kingbus_node.jobs.cluster_files.setup.hosts import SharedSettings
+lazy from kingbus_node.cluster.transport.certificates import CertificatesError
+lazy from kingbus_node.config.loader import ConfigError
+lazy from kingbus_node.config.values import parse_groups
+lazy from kingbus_node.dbserver.dba.errors import OperationError
+lazy from kingbus_node.dbserver.errors import ServerError
+lazy from kingbus_node.jobs.changes.setup import SetupRequest, SetupResult, is_prepared, probe_source, set_up_cluster
+lazy from kingbus_node.jobs.cluster_files.files import CONFIGURATION, REPLICAS_USER
+lazy from kingbus_node.jobs.cluster_files.setup.hosts import SetupError, SharedSettings
 
 
 @click.command()
@@ -68,14 +70,6 @@ def setup(
     It checks that it can replicate from the source. If --to names the directory of an earlier setup, the hosts are
     added to that cluster. If the HOSTs already have files there, the script only runs `kingbus config apply --start`.
     """
-    with needs_node_extra():
-        from kingbus_node.cluster.transport.certificates import CertificatesError
-        from kingbus_node.config.loader import ConfigError
-        from kingbus_node.dbserver.dba.errors import OperationError
-        from kingbus_node.dbserver.errors import ServerError
-        from kingbus_node.jobs.changes.setup import SetupRequest, is_prepared, set_up_cluster
-        from kingbus_node.jobs.cluster_files.files import CONFIGURATION
-        from kingbus_node.jobs.cluster_files.setup.hosts import SetupError
     if is_prepared(directory) and (source or user or password_file):
         raise click.UsageError(
             f"{directory / CONFIGURATION} already names the source and its account. Leave out --source, --user and "
@@ -96,8 +90,6 @@ def setup(
 
 def _parse_zones(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
     """Return the members of each zone in the values of --zone."""
-    from kingbus_node.config.values import parse_groups
-
     zones: dict[str, str] = {}
     for option in options:
         zone, _, members = option.partition("=")
@@ -111,8 +103,6 @@ def _parse_zones(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
 
 
 def _describe(result: SetupResult) -> Iterator[str]:
-    from kingbus_node.jobs.cluster_files.files import REPLICAS_USER
-
     directory = result.directory
     hosts = ", ".join(result.hosts)
     yield from map(printable, result.notes)
@@ -139,10 +129,6 @@ def _prompt_for_source(
     has_remote: bool,
 ) -> tuple[str, SharedSettings]:
     """Prompt for the missing source settings until they work. `has_remote`: some nodes are on other machines."""
-    from kingbus_node.dbserver.errors import ServerError
-    from kingbus_node.jobs.changes.setup import probe_source
-    from kingbus_node.jobs.cluster_files.setup.hosts import SetupError
-
     address = source
     account = user
     for retries in (2, 1, 0):

@@ -11,7 +11,6 @@ from kingbus_node.api.client import AdminClient
 from kingbus_node.api.failover import SavedErrant, errant_id
 from kingbus_node.cli.binlogs.criteria import source_option
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, defaults_file_option
 from kingbus_node.cli.output import Format, Report, output_option, print_result, printable, show, text, utc
@@ -21,6 +20,7 @@ from kingbus_node.util.files import is_file, whole_file
 from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
+lazy from kingbus_node.jobs.recovery.reapply import apply_saved
 
 _CHUNK = 1 << 20
 
@@ -96,8 +96,6 @@ def apply_errant(job: JobOptions, form: Format, file_id: str, source: Address | 
     if _is_dismissed(job.client.saved_errant(), file_id):  # a second time could bring back rows that were deleted since
         by_hand = Message("To make the changes by hand, read them with ", suggest("source errant fetch", file_id))
         raise click.ClickException(printable(Message(f"{file_id} has been applied or dismissed already. ", by_hand)))
-    with needs_node_extra():
-        from kingbus_node.jobs.recovery.reapply import apply_saved
     with job.client.download_errant(file_id) as read, job.running(again="Run the same command again") as context:
         rows = apply_saved(context, file_id, _checked_chunks(read, file_id), source)
     job.client.dismiss_errant(file_id)

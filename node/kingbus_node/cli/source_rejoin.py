@@ -2,21 +2,19 @@
 
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import discard_unlogged_option, fill_options
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, output_option, print_data, printable
 from kingbus_node.jobs.copies.fill_options import FillOptions
 from kingbus_node.util.addresses import Address
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.recovery.rewind.rejoin import RejoinOutcome
+lazy from kingbus_node.jobs.copies.inputs import read_account
+lazy from kingbus_node.jobs.recovery.rewind.rejoin import RejoinOutcome, RejoinRequest, rejoin_server
 
 EXIT_CANNOT_REWIND: Final = 3
 
@@ -130,9 +128,6 @@ def _rewind_or_rebuild(
     rebuild: bool,
 ) -> None:
     """Run the job that logs in to the server, and print its outcome."""
-    with needs_node_extra():
-        from kingbus_node.jobs.copies.inputs import read_account
-        from kingbus_node.jobs.recovery.rewind.rejoin import RejoinRequest, rejoin_server
     address = ServerAddress().convert(server, None, None)
     started = time.monotonic()
     with job.running(address) as context:

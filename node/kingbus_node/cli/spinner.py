@@ -3,10 +3,11 @@
 import contextlib
 import sys
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from rich.progress import Progress
+lazy from rich import progress
+lazy from rich.console import Console
+lazy from rich.progress import Progress
+lazy from rich.text import Text
 
 
 @contextlib.contextmanager
@@ -17,18 +18,12 @@ def waiting(what: str) -> Iterator[Callable[[str], None]]:
     if not sys.stderr.isatty():
         yield lambda _: None
         return
-    from rich.console import Console
-    from rich.text import Text
-
     with Console(stderr=True).status(Text(what)) as status:
         yield lambda text: status.update(Text(text))
 
 
 def byte_progress() -> Progress:
     """Return a progress bar on standard error, which is shown only on a terminal."""
-    from rich import progress
-    from rich.console import Console
-
     console = Console(stderr=True)
     amounts = progress.DownloadColumn(binary_units=True), progress.TransferSpeedColumn(), progress.TimeRemainingColumn()
     columns = "{task.description}", progress.BarColumn(), *amounts

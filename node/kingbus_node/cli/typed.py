@@ -10,6 +10,7 @@ from typing import Final
 import click
 
 from kingbus_node.util.suggestions import Spelling, Suggestion
+lazy from kingbus_node.jobs.cluster_files.files import CONFIGURATION
 
 TYPED: Final[ContextVar[Sequence[str]]] = ContextVar("typed")
 """The words after the program's name. ``kubectl kingbus`` sets it, because it passes other words on."""
@@ -97,8 +98,6 @@ def _config_in_directory(typed: Sequence[str], present: Sequence[str]) -> list[s
     given = _missing_options(typed, [("--to", "--config")], present)
     if not given:
         return []
-    from kingbus_node.jobs.cluster_files.files import CONFIGURATION  # every command with --to has loaded it
-
     return ["--config", str(Path(given[-1].removeprefix("--to=")) / CONFIGURATION)]
 
 

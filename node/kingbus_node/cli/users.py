@@ -3,19 +3,20 @@
 import re
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy from dataclasses import asdict
 
 import click
 
 from kingbus_node.binlog.table_names import with_database
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, defaults_file_option, directory_option
 from kingbus_node.cli.output import Format, Report, output_option, print_result, printable, show, text
-
-if TYPE_CHECKING:
-    from kingbus_node.serve.users import User
+lazy from kingbus_node.binlog.filtering.tables import TableFilter
+lazy from kingbus_node.jobs.changes.users import changes
+lazy from kingbus_node.jobs.changes.users.entries import ClusterUsers, NamedOptions, privilege_names
+lazy from kingbus_node.serve.sql.privileges import Privilege, privileges_of
+lazy from kingbus_node.serve.users import User
 
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Print the SQL, and change no server and no file.")
 
@@ -135,10 +136,6 @@ def add_user(
     an account on the source. That and --exclude need an administrator's login there. Run it again to finish after an
     interruption, or to extend that account's privileges to new tables.
     """
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.users import changes
-        from kingbus_node.jobs.changes.users.entries import NamedOptions
-        from kingbus_node.serve.sql.privileges import Privilege, privileges_of
     if query_as_password_file and not query_as:
         raise click.UsageError("--query-as-password-file needs --query-as, the account's name")
     try:
@@ -173,8 +170,6 @@ def add_user(
 
 def _patterns(include: Sequence[str], exclude: Sequence[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Check the patterns, and return them as a filter has them."""
-    from kingbus_node.binlog.filtering.tables import TableFilter
-
     try:
         "".join((*include, *exclude)).encode()
         # --exclude hr must stay an error: as *.hr, it would give the database hr away.
@@ -204,8 +199,6 @@ def remove_user(job: JobOptions, name: str, force: bool, form: Format) -> None:
     The user's --query-as account on the source is dropped too, if `kingbus users add` created it and no other user
     shares it.
     """
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.users import changes
     with job.running("the source") as context:
         account = changes.remove_user(context, changes.RemoveUserRequest(name, force))
     if not job.dry_run:
@@ -218,8 +211,6 @@ def remove_user(job: JobOptions, name: str, force: bool, form: Format) -> None:
 @with_job
 def list_users(job: JobOptions, form: Format) -> None:
     """List the cluster's users, with their filters and their accounts on the source."""
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.users.entries import ClusterUsers
     with job.running() as context, context.cluster.settings() as files:
         listed = ClusterUsers(files).users.values()
     columns = ("name", "include", "exclude", "query as", "privileges", "options")
@@ -227,10 +218,6 @@ def list_users(job: JobOptions, form: Format) -> None:
 
 
 def _describe(user: User) -> dict[str, object]:
-    from dataclasses import asdict
-
-    from kingbus_node.jobs.changes.users.entries import privilege_names
-
     tables = user.tables and {
         key: list(value) if isinstance(value, tuple) else value for key, value in asdict(user.tables).items()
     }
@@ -246,8 +233,6 @@ def _describe(user: User) -> dict[str, object]:
 
 
 def _row(user: User) -> list[str]:
-    from kingbus_node.jobs.changes.users.entries import privilege_names
-
     tables = user.tables
     options = {
         "require_tls": user.require_tls,

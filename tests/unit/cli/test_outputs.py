@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from support import golden
-from unit.admin.fakes import DISCONNECTED, REPLICA, STATUS, FakeCommands, FakeNode
+from unit.admin.fakes import DISCONNECTED, PROMOTED, REPLICA, STATUS, FakeCommands, FakeNode
 from unit.admin.servers import serving
 from unit.cli.runner import run
 
@@ -150,14 +150,14 @@ def test_primary_advises_the_shutdown_hook_only_in_the_plugin_and_not_in_json(ur
     assert run(url, "source", "primary", "-o", "json")[2] == ""
 
 
-def test_promotion_of_the_source_itself_says_that_it_stays(url, orders, monkeypatch):
-    kept = replace(orders.promote(None, accept_loss=True, dry_run=False), former="db3:3306", steps=[])
+def test_promotion_of_the_source_itself_says_that_it_stays(url, monkeypatch):
+    kept = replace(PROMOTED, former="db3:3306", steps=[])
     monkeypatch.setattr(FakeCommands, "promote", lambda *_, **__: kept)
     assert "db3:3306 stays the source" in run(url, "source", "promote", "db3:3306", "--accept-loss")[1]
 
 
-def test_a_retried_promotion_exits_0_and_says_that_nothing_changed(url, orders, monkeypatch):
-    finished = replace(orders.promote(None, accept_loss=False, dry_run=False), already_done=True)
+def test_a_retried_promotion_exits_0_and_says_that_nothing_changed(url, monkeypatch):
+    finished = replace(PROMOTED, already_done=True)
     monkeypatch.setattr(FakeCommands, "promote", lambda *_, **__: finished)
     code, out, err = run(url, "source", "promote")
     assert (code, "db3:3306, previously db1:3306" in out) == (0, True)

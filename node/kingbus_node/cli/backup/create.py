@@ -2,13 +2,12 @@
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
 from kingbus_node.cli.backup.shared import manifest_fields, running
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option, max_blocking_time_option
 from kingbus_node.cli.job import JobOptions, WorkLeftError, with_job
 from kingbus_node.cli.options import (
@@ -23,9 +22,9 @@ from kingbus_node.cli.output import Format, output_option, print_result, printab
 from kingbus_node.cli.spinner import waiting
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.units import UnitError, format_size, parse_size
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.recovery.backup.create import BackupRequest
+lazy from kingbus_node.jobs.recovery.backup.create import BackupRequest
+lazy from kingbus_node.jobs.recovery.backup.first_upload import await_archive
+lazy from kingbus_node.jobs.recovery.backup.schedule import recent_backup
 
 _MIN_RATE: Final = 1_000_000  # below it, the pause after one part would hold up the donor for too long
 
@@ -153,17 +152,12 @@ def backup_request(
         raise click.UsageError("--method clone excludes --command and --connections")
     if max_rate and method != "clone":
         raise click.UsageError("--max-rate needs --method clone")
-    with needs_node_extra():
-        from kingbus_node.jobs.recovery.backup.create import BackupRequest
     return BackupRequest(address, command, connections, method == "clone", max_rate)
 
 
 def run_create(job: JobOptions, request: BackupRequest, form: Format, period: float | None = None) -> None:
     if period is not None:
         with running(job) as context:
-            from kingbus_node.jobs.recovery.backup.first_upload import await_archive
-            from kingbus_node.jobs.recovery.backup.schedule import recent_backup
-
             recent = recent_backup(await_archive(context, request.server), request, period)
         if recent is not None:
             print_result(

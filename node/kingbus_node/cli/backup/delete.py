@@ -1,7 +1,6 @@
 """``kingbus backup delete``: deletes one backup."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import click
 
@@ -10,9 +9,7 @@ from kingbus_node.cli.client import with_client
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import archive_option, node_file_option
 from kingbus_node.cli.output import Format, output_option, print_result, printable, size, utc
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.recovery.backup.delete import Deletion
+lazy from kingbus_node.jobs.recovery.backup.delete import Deletion, delete_backup
 
 
 @click.command()
@@ -34,8 +31,6 @@ def delete(job: JobOptions, backup_id: str, force: bool, form: Format) -> None:
     It deletes no binlogs, and needs no running cluster.
     """
     with running(job) as context:
-        from kingbus_node.jobs.recovery.backup.delete import delete_backup
-
         deletion = delete_backup(context, backup_id, _show, force=force)
     since, until = deletion.lost or (None, None)
     fields = {"id": backup_id, "unrestorable_from": since, "unrestorable_until": until, "dry_run": job.dry_run}

@@ -11,6 +11,7 @@ from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, node_file_option
 from kingbus_node.cli.output import Format, output_option, print_data
 from kingbus_node.util.files import whole_file
+lazy from kingbus_node.jobs.recovery.backup.fetch import fetch_backup
 
 
 @click.command()
@@ -37,8 +38,6 @@ def fetch(job: JobOptions, backup_id: str, file: Path | None, form: Format) -> N
     if file is not None and os.path.lexists(file):
         raise click.UsageError(f"{file} already exists: --file needs the name of a new file")
     with running(job) as context:
-        from kingbus_node.jobs.recovery.backup.fetch import fetch_backup
-
         chunks = fetch_backup(context, backup_id)
         if file is None:
             sys.stdout.buffer.writelines(chunks)

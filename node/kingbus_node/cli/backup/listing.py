@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING
 
 import click
 
@@ -13,9 +12,9 @@ from kingbus_node.cli.options import archive_option, node_file_option
 from kingbus_node.cli.output import Format, Report, output_option, printable, show, size, utc
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.suggestions import suggest
-
-if TYPE_CHECKING:
-    from kingbus_node.archive.usable_backups import ListedBackup
+lazy from kingbus_node.archive.positions import file_position
+lazy from kingbus_node.archive.usable_backups import ListedBackup, list_backups, with_cold_parts
+lazy from kingbus_node.archive.verification_records import VerificationOutcome, last_verified
 
 
 @click.command("list")
@@ -31,8 +30,6 @@ def list_(job: JobOptions, form: Format) -> None:
     objects.
     """
     with running(job) as context:
-        from kingbus_node.archive.usable_backups import list_backups, with_cold_parts
-
         catalog = context.open_archive()
         listed = [with_cold_parts(catalog, item) for item in list_backups(catalog)]
     show({"backups": [_describe(item) for item in listed]}, form, _report(listed))
@@ -40,9 +37,6 @@ def list_(job: JobOptions, form: Format) -> None:
 
 def _describe(listed: ListedBackup) -> dict[str, object]:
     """Return one backup's fields for ``-o json``."""
-    from kingbus_node.archive.positions import file_position
-    from kingbus_node.archive.verification_records import last_verified
-
     verified = last_verified([record for record in listed.verifications if record.backup == listed.id])
     latest = listed.verifications[-1] if listed.verifications else None
     since, until = listed.restorable or (None, None)
@@ -74,8 +68,6 @@ def _report(listed: Sequence[ListedBackup]) -> Report:
 
 def _verified(item: ListedBackup) -> str:
     """Describe the last verification that loaded a backup, or that replayed an earlier one up to it."""
-    from kingbus_node.archive.verification_records import VerificationOutcome
-
     if not item.verifications:
         return "-"
     latest = item.verifications[-1]

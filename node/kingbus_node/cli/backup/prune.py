@@ -1,7 +1,5 @@
 """``kingbus backup prune``: deletes old backups, and the binlogs that only they needed."""
 
-from typing import TYPE_CHECKING
-
 import click
 
 from kingbus_node.cli.backup.shared import running
@@ -12,9 +10,8 @@ from kingbus_node.cli.output import Format, output_option, print_result, printab
 from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.recovery.backup.expiry import Expiry
+lazy from kingbus_node.jobs.recovery.backup.expiry import Expiry
+lazy from kingbus_node.jobs.recovery.backup.prune import prune_backups
 
 prune_options = all_of(
     click.option(
@@ -55,8 +52,6 @@ def prune(job: JobOptions, keep: int, binlogs: bool, form: Format) -> None:
 def run_prune(job: JobOptions, keep: int, form: Format, *, binlogs: bool) -> None:
     verb = "Would delete" if job.dry_run else "Deleted"
     with running(job) as context:
-        from kingbus_node.jobs.recovery.backup.prune import prune_backups
-
         result = prune_backups(
             context, keep, lambda what: click.echo(f"{verb} {what}", err=form != "table"), binlogs=binlogs
         )

@@ -13,6 +13,10 @@ from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, Duration, defaults_file_option
 from kingbus_node.cli.output import printable
 from kingbus_node.util.addresses import Address
+lazy from kingbus_node.cli.candidates_verify import compare_candidates
+lazy from kingbus_node.config.loader import load
+lazy from kingbus_node.dbserver.dba.errors import OperationError, Reason
+lazy from kingbus_node.jobs.recovery.backup.schedule import find_archive, find_leader, own_client
 
 
 @click.command()
@@ -64,11 +68,6 @@ def scheduled(
     request = backup_request(address, method, max_rate, None, connections if dump_every is None else 0)
     request = replace(request, max_blocking_time=max_blocking_time, retries=retries, retry_delay=retry_delay)
     with running(job):
-        from kingbus_node.cli.candidates_verify import compare_candidates
-        from kingbus_node.config.loader import load
-        from kingbus_node.dbserver.dba.errors import OperationError, Reason
-        from kingbus_node.jobs.recovery.backup.schedule import find_archive, find_leader, own_client
-
         assert job.config is not None
         config = load(job.config)
         client = own_client(config)

@@ -3,15 +3,12 @@
 import contextlib
 from collections.abc import Iterator
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions
 from kingbus_node.util.signals import interruptible
-
-if TYPE_CHECKING:
-    from kingbus_node.archive.backups import Backup
-    from kingbus_node.jobs.context import JobContext
+lazy from kingbus_node.archive.backups import Backup
+lazy from kingbus_node.jobs.context import JobContext
 
 AGAIN: Final = "Run the same command again to start over"
 
@@ -19,7 +16,7 @@ AGAIN: Final = "Run the same command again to start over"
 @contextlib.contextmanager
 def running(job: JobOptions) -> Iterator[JobContext]:
     """Yield the context of a job that blocks in reads, and so needs an exception to stop at SIGTERM or Ctrl-C."""
-    with needs_node_extra(), job.running(again=AGAIN, script=False) as context, interruptible():
+    with job.running(again=AGAIN, script=False) as context, interruptible():
         yield context
 
 

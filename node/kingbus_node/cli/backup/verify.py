@@ -7,7 +7,6 @@ import click
 
 from kingbus_node.cli.backup.shared import AGAIN
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import connections_option
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
@@ -20,6 +19,8 @@ from kingbus_node.cli.options import (
 )
 from kingbus_node.cli.output import Format, output_option
 from kingbus_node.util.addresses import Address
+lazy from kingbus_node.cli.backup.verify_report import print_plan, print_verification
+lazy from kingbus_node.jobs.recovery.restore.verify_backup import VerifyRequest, verify_backup
 
 
 @click.command()
@@ -77,9 +78,6 @@ def verify(
     This is the only `verify` command that restores anything. `kingbus archive verify` checks the files in object
     storage, `kingbus verify` checks a node's disk, and `kingbus replicas verify` compares a replica with the source.
     """
-    with needs_node_extra():
-        from kingbus_node.cli.backup.verify_report import print_plan, print_verification
-        from kingbus_node.jobs.recovery.restore.verify_backup import VerifyRequest, verify_backup
     request = VerifyRequest(server, backup_id, connections, listen, cache_dir, source_defaults_file)
     with job.running(again=AGAIN, script=False) as context:
         result = verify_backup(context, request, partial(print_plan, server, form, dry_run=job.dry_run))

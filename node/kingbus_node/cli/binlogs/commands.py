@@ -15,7 +15,6 @@ from kingbus_node.cli.binlogs.find import find
 from kingbus_node.cli.binlogs.search import search
 from kingbus_node.cli.binlogs.undo import undo
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions
 from kingbus_node.cli.output import (
     Format,
@@ -36,6 +35,9 @@ from kingbus_node.util.listing import counted
 from kingbus_node.util.problems import Message
 from kingbus_node.util.signals import interruptible
 from kingbus_node.util.suggestions import mention, suggest
+lazy from kingbus_node.cli.binlogs import decode
+lazy from kingbus_node.cli.binlogs import export as binlogs_export
+lazy from kingbus_node.jobs.recovery.export import ExportRequest, InvalidGtidsError, export_transactions
 
 _UUID = re.compile(r"\b([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -108,8 +110,6 @@ def _binlogs_report(files: Sequence[Binlog]) -> Report:
 @with_client
 def events(client: AdminClient, form: str, file: str, start: int, limit: int | None, rows: bool) -> None:
     """Decode and print the events of the binlog file FILE."""
-    with needs_node_extra():
-        from kingbus_node.cli.binlogs import decode
     with client.download_binlog(file, start, seconds=None) as read:
         if form == "table":
             click.echo(decode.HEADING)
@@ -292,8 +292,6 @@ def export(
 
     With --missing or --gtids, it writes one binlog file that has only those transactions.
     """
-    from kingbus_node.cli.binlogs import export as binlogs_export
-
     if sum((bool(files), every, missing, gtids is not None)) != 1:
         raise click.UsageError("name the files to export, or give --all, --missing or --gtids")
     if missing or gtids is not None:
@@ -317,8 +315,6 @@ def export(
 
 
 def _export_transactions(client: AdminClient, form: Format, gtids: str | None, target: str, overwrite: bool) -> None:
-    with needs_node_extra():
-        from kingbus_node.jobs.recovery.export import ExportRequest, InvalidGtidsError, export_transactions
     request = ExportRequest(gtids, sys.stdout.buffer if target == "-" else Path(target), overwrite)
     try:
         with JobOptions(client).running() as context, interruptible():

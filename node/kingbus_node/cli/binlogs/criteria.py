@@ -1,17 +1,14 @@
 """The options with which ``kingbus binlogs search`` and ``kingbus binlogs undo`` select changes."""
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from kingbus_node.binlog.table_names import ChangeKind, ColumnPattern, TablePattern
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import ServerAddress
 from kingbus_node.cli.times import parse_range
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.recovery.search.model import Criteria
+lazy from kingbus_node.jobs.recovery.search.model import Criteria
 
 _SECOND: Final = 1_000_000
 
@@ -59,8 +56,6 @@ def parse_criteria(
     if columns and set(kinds) - {ChangeKind.UPDATE}:
         raise click.UsageError("--column selects only updates. Leave out --type")
     since, end = (None if at is None else round(at * _SECOND) for at in parse_range(when, until))
-    with needs_node_extra():
-        from kingbus_node.jobs.recovery.search.model import Criteria
     patterns = [TablePattern.parse(table, ignore_case=True) for table in tables]  # binlogs lack lower_case_table_names
     named = [ColumnPattern.parse(column) for column in columns]
     chosen = frozenset([ChangeKind.UPDATE] if named else map(ChangeKind, kinds or ChangeKind))

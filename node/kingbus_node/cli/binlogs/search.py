@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import click
 from click.core import ParameterSource
@@ -20,7 +20,6 @@ from kingbus_node.cli.binlogs.criteria import (
     until_option,
 )
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import FILE, archive_option, default_directory, defaults_file_option, table_option
 from kingbus_node.cli.output import printable, size, utc
@@ -28,10 +27,12 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.files import is_dir
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.signals import interruptible
-
-if TYPE_CHECKING:
-    from kingbus_node.cli.binlogs.hints import RecoveryHint
-    from kingbus_node.jobs.recovery.search.job import SearchRequest, SearchResult
+lazy from kingbus_node.cli.binlogs.hints import RecoveryHint, recovery_hint
+lazy from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
+lazy from kingbus_node.jobs.recovery.search.job import SearchRequest, SearchResult
+lazy from kingbus_node.jobs.recovery.search.model import Gap, Match
+lazy from kingbus_node.jobs.recovery.search.spool import Spool
+lazy from kingbus_node.jobs.recovery.undo.source_search import search_binlogs
 
 _SECOND: Final = 1_000_000
 
@@ -102,10 +103,6 @@ def search(
     if option:
         _check_archive_option(option)
     criteria = replace(parse_criteria(tables, kinds, columns, when, until), min_rows=min_rows)
-    with needs_node_extra():
-        from kingbus_node.jobs.recovery.search.job import SearchRequest
-        from kingbus_node.jobs.recovery.search.spool import Spool
-        from kingbus_node.jobs.recovery.undo.source_search import search_binlogs
     try:
         with (
             job.running() as context,
@@ -167,10 +164,6 @@ def _check_archive_option(option: str) -> None:
 
 def _print_found(request: SearchRequest, result: SearchResult, form: str) -> _Printed:
     """Run the search, and print its matches, gaps and notes as they are found."""
-    from kingbus_node.cli.binlogs.hints import recovery_hint
-    from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
-    from kingbus_node.jobs.recovery.search.model import Gap, Match
-
     matches = 0
     gaps = 0
     hints = {}

@@ -5,7 +5,7 @@ import time
 from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import click
 
@@ -19,7 +19,6 @@ from kingbus_node.cli.binlogs.criteria import (
     until_option,
 )
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import (
     FILE,
@@ -35,11 +34,12 @@ from kingbus_node.cli.typed import spelling, typed_arguments
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.recovery.search.model import Criteria
-    from kingbus_node.jobs.recovery.undo.matches import UndoSearch
-    from kingbus_node.jobs.recovery.undo.request import UndoResult
+lazy from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
+lazy from kingbus_node.jobs.recovery.search.model import Criteria
+lazy from kingbus_node.jobs.recovery.undo.choice import Choice
+lazy from kingbus_node.jobs.recovery.undo.job import TransactionNameError, undo_transactions
+lazy from kingbus_node.jobs.recovery.undo.matches import UndoSearch
+lazy from kingbus_node.jobs.recovery.undo.request import ConflictsError, SpareServer, UndoRequest, UndoResult
 
 _EXIT_REFUSED: Final = 3
 _EXIT_CONFLICTS: Final = 4
@@ -135,10 +135,6 @@ def undo(
     if columns and set(columns) <= set(kept):
         raise click.UsageError("--keep-column keeps all that --column names. Leave out one of them")
     criteria = parse_criteria(tables, kinds, columns, when, until)
-    with needs_node_extra():
-        from kingbus_node.jobs.recovery.undo.choice import Choice
-        from kingbus_node.jobs.recovery.undo.job import TransactionNameError, undo_transactions
-        from kingbus_node.jobs.recovery.undo.request import SpareServer, UndoRequest
     choice = Choice(frozenset(map(ChangeKind, kinds)), criteria.columns, [ColumnPattern.parse(name) for name in kept])
     if whole_transactions:
         choice = Choice(kept=choice.kept)
@@ -176,8 +172,6 @@ def _search(
     columns: Sequence[str],
 ) -> UndoSearch:
     """Describe the search for the transactions to undo, given the options from which the `criteria` were made."""
-    from kingbus_node.jobs.recovery.undo.matches import UndoSearch
-
     when = _as_typed("--time", when)
     until = until and _as_typed("--until", until)
     return UndoSearch(
@@ -191,8 +185,6 @@ def _search(
 
 def _exit_with_failure(result: UndoResult) -> NoReturn:
     """Show why the undo has stopped, and exit with the code for conflicts or for a refusal."""
-    from kingbus_node.jobs.recovery.undo.request import ConflictsError
-
     has_conflicts = isinstance(result.failure, ConflictsError)
     rows = "1 row was" if result.rows == 1 else f"{result.rows:,} rows were"
     done = f". Before that, {rows} undone" if result.rows and not has_conflicts else ""
@@ -219,8 +211,6 @@ def _check_selection(transactions: Sequence[str], when: str | None, until: str |
 
 def _fields(result: UndoResult) -> dict[str, object]:
     """Return the fields of the command's JSON output."""
-    from kingbus_node.jobs.recovery.inversion.obstacles import CannotUndoError
-
     failure = result.failure
     if failure is None:
         action = "undone" if result.rows or result.tables else "unchanged"

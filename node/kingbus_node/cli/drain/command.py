@@ -3,23 +3,20 @@
 import textwrap
 from dataclasses import asdict
 from importlib import resources
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
 from kingbus_node.api.connection import NoResponseError
 from kingbus_node.api.failover import DrainResult
 from kingbus_node.cli.client import with_client
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import JobOptions, with_job
 from kingbus_node.cli.options import Duration, ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, Report, numbered, output_option, show
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message, Text
 from kingbus_node.util.signals import interruptible
-
-if TYPE_CHECKING:
-    from kingbus_node.jobs.changes.drain import DirectDrainResult
+lazy from kingbus_node.jobs.changes.drain import DirectDrainRequest, DirectDrainResult, drain_directly
 
 _LEADER_TIMEOUT: Final = 75.0  # a little longer than the leader waits for a drain
 _STATES: Final = {
@@ -108,8 +105,6 @@ def drain_server(
         if undo:  # only the leader knows whether the server may take clients
             raise
         failure = Message(error)
-    with needs_node_extra():
-        from kingbus_node.jobs.changes.drain import DirectDrainRequest, drain_directly
     with job.running(server) as context, interruptible():
         result = drain_directly(context, DirectDrainRequest(server, undo, wait, primary, failure))
     show(asdict(result), form, _report(result))

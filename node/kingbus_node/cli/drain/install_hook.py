@@ -5,12 +5,13 @@ import sys
 import click
 
 from kingbus_node.cli.drain.command import render_hook
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import ServerAddress
 from kingbus_node.cli.output import printable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import suggest
+lazy from kingbus_node.jobs.cluster_files.apply.machine import Machine, MachineError
+lazy from kingbus_node.jobs.cluster_files.setup.hosts import is_this_machine
 
 
 @click.command("install-hook")
@@ -21,9 +22,6 @@ def install_hook(servers: tuple[Address, ...]) -> None:
     This logs in to each host as root by SSH, or uses sudo on this machine. It restarts nothing, and is safe to run
     again. It exits with 1 if a host is left without the hook.
     """
-    with needs_node_extra():
-        from kingbus_node.jobs.cluster_files.apply.machine import Machine, MachineError
-        from kingbus_node.jobs.cluster_files.setup.hosts import is_this_machine
     is_complete = True
     for server in servers:
         machine = Machine(server.host, is_local=is_this_machine(server.host))

@@ -6,6 +6,7 @@ from typing import Final
 from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_node.cli.kubectl.cluster import Cluster, print_error
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
+lazy from kingbus_node.dbserver.standby_accounts import STANDBY_HOST
 
 _ROOT_HOSTS: Final = ("%", "localhost")  # fills and backups use the first, the probe and the preStop hook the second
 _KEEP_JOB: Final = 86400  # seconds after its end
@@ -27,8 +28,6 @@ def run_restore_accounts(kubectl: Kubectl, cluster: Cluster, words: list[str], r
 
 def _root_hosts(cluster: Cluster) -> tuple[str, ...]:
     """Return the host parts of the chart's root. In a database that has moved here, the others are the old source's."""
-    from kingbus_node.dbserver.standby_accounts import STANDBY_HOST  # needs the ``node`` extra
-
     conditions = cluster.resource["status"].get("conditions", ())
     has_moved = any(one["type"] == "Standby" and one["reason"] != "OwnSource" for one in conditions)
     return (STANDBY_HOST,) if has_moved else _ROOT_HOSTS

@@ -31,6 +31,7 @@ from kingbus_node.jobs.changes.shutdown_hook import HAS_SHUTDOWN_HOOK
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import FOR_PLUGIN, PLUGIN, suggest
+lazy from kingbus_node.cli.kubectl.secret_login import login_from_secret
 
 _FORWARDED: Final = ("namespace", "context", "kubeconfig", "as")
 
@@ -40,7 +41,8 @@ def main() -> NoReturn:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _: sys.exit(128 + number))  # exit through the cleanup handlers
     try:
-        sys.exit(_run(sys.argv[1:]))
+        with needs_node_extra():
+            sys.exit(_run(sys.argv[1:]))
     except click.ClickException as error:
         error.show()
         sys.exit(error.exit_code)
@@ -191,8 +193,6 @@ def _run_row(kubectl: Kubectl, options: argparse.Namespace, needs: Needs, words:
     is_unlisted = needs.for_any_server and not cluster.lists(str(parse(words).values["server"]))
     if not needs.as_administrator or options.manifest or is_unlisted:
         return _run_in_cluster(kubectl, cluster, options, needs, words)
-    with needs_node_extra():
-        from kingbus_node.cli.kubectl.secret_login import login_from_secret
     with login_from_secret(kubectl, cluster):
         return _run_in_cluster(kubectl, cluster, options, needs, words)
 

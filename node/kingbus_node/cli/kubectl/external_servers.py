@@ -2,12 +2,11 @@
 
 from collections.abc import Collection
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kingbus_node.util.addresses import MYSQL_PORT, Address
-
-if TYPE_CHECKING:
-    from kingbus_node.dbserver.dba.login import Login
+lazy from kingbus_node.dbserver.dba.errors import OperationError, Reason
+lazy from kingbus_node.dbserver.dba.login import Login
 
 
 def external_servers(spec: dict[str, Any]) -> list[Address]:
@@ -18,7 +17,6 @@ def external_servers(spec: dict[str, Any]) -> list[Address]:
 
 def withheld_from(servers: Collection[Address], login: Login) -> Login:
     """Return a login that raises OperationError instead of connecting to one of `servers`. Needs the ``node`` extra."""
-    from kingbus_node.dbserver.dba.errors import OperationError, Reason
 
     def route(address: Address) -> Address:
         if address in servers:

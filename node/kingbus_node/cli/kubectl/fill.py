@@ -15,6 +15,9 @@ from kingbus_node.cli.kubectl.job_runner import CannotStartError, Ending, check_
 from kingbus_node.cli.kubectl.long_jobs import LongJobs, require_portable, say_local
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.util.signals import interruptible
+lazy from kingbus_node.cli.kubectl.login_files import secret_data
+lazy from kingbus_node.dbserver.dba.errors import OperationError, Reason
+lazy from kingbus_node.jobs.changes.candidates.add import CandidateFill
 
 _NEEDS: Final = Needs(job=True, client=True)
 
@@ -50,10 +53,6 @@ class _Fill:
 
     def run(self, request: object, *, dry_run: bool) -> bool:
         """Carry out a `CandidateFill`, or return False if it has to run here. Raises OperationError."""
-        from kingbus_node.cli.kubectl.login_files import secret_data
-        from kingbus_node.dbserver.dba.errors import OperationError, Reason
-        from kingbus_node.jobs.changes.candidates.add import CandidateFill
-
         if self._is_local or not isinstance(request, CandidateFill):
             return False
         account = request.account

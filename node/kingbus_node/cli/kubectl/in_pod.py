@@ -10,10 +10,10 @@ import json
 import math
 import secrets
 import sys
-from collections.abc import Sequence
+from collections.abc import Buffer, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -25,11 +25,11 @@ from kingbus_node.cli.typed import TYPED
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible
 from kingbus_node.util.waiting import wait_until
-
-if TYPE_CHECKING:
-    from _typeshed import ReadableBuffer
-
-    from kingbus_node.jobs.context import JobContext
+lazy from kingbus_node.dbserver.dba.errors import OperationError, Reason
+lazy from kingbus_node.dbserver.dba.login import DEFAULT_LOGIN, ON_KUBERNETES, Login, UnknownLogin
+lazy from kingbus_node.dbserver.errors import ServerError
+lazy from kingbus_node.jobs.context import JobContext
+lazy from kingbus_node.store.errors import StoreError
 
 _POLL_INTERVAL: Final = 0.2
 _ANSWER_TIMEOUT: Final = 3600.0  # seconds; until then, an undo keeps other undos out
@@ -43,7 +43,7 @@ class _MarkedOutput(io.RawIOBase):
     def writable(self) -> bool:
         return True
 
-    def write(self, data: ReadableBuffer) -> int:
+    def write(self, data: Buffer) -> int:
         *lines, self._rest = (self._rest + bytes(data)).split(b"\n")
         sys.stderr.buffer.writelines(OUTPUT + line + b"\n" for line in lines)
         sys.stderr.buffer.flush()
@@ -89,23 +89,16 @@ def main(arguments: Sequence[str]) -> int:
 
 def _withhold_login(words: Sequence[str], servers: Sequence[Address]) -> list[str]:
     """Make the command's option file the default login, for all but `servers`. Return the words without that file."""
-    from kingbus_node.dbserver.dba.login import DEFAULT_LOGIN, Login
-
     file = parse(words).values["defaults_file"]
     DEFAULT_LOGIN.set(lambda: withheld_from(servers, Login.read(file)))
     return [word for word in words if word != f"--defaults-file={file}"]
 
 
 def _mark_as_job() -> None:
-    from kingbus_node.dbserver.dba.login import ON_KUBERNETES
-
     ON_KUBERNETES.set(True)
 
 
 def _find_login_problem(server: str) -> str | None:
-    from kingbus_node.dbserver.dba.login import Login, UnknownLogin
-    from kingbus_node.dbserver.errors import ServerError
-
     problem = None
     for file in Path(LOGIN_DIR).glob("*.cnf"):
         try:
@@ -120,9 +113,6 @@ def _find_login_problem(server: str) -> str | None:
 
 
 def _find_reason(error: BaseException) -> str:
-    from kingbus_node.dbserver.dba.errors import OperationError, Reason
-    from kingbus_node.store.errors import StoreError
-
     while isinstance(error, click.ClickException) and error.__cause__ is not None:
         error = error.__cause__
     if isinstance(error, OperationError):

@@ -22,6 +22,7 @@ from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.util.files import exists, whole_file
 from kingbus_node.util.suggestions import shell_words
 from kingbus_node.util.waiting import wait_until
+lazy from kingbus_node.store.durable import fsync_directory
 
 _KEPT_SECONDS: Final = 3600  # for which a Job that ended unseen keeps its result, and its login
 _DEADLINE: Final = 7 * 86400  # ends a Job that can never finish, and with it the login
@@ -246,8 +247,6 @@ class JobRunner:
 
     def _copy(self, pod: str, file: str) -> None:
         """Copy a file to this machine, and let the Job go on, unless an earlier run has done so."""
-        from kingbus_node.store.durable import fsync_directory
-
         if not self._awaits(pod, f"{file}.kept"):
             return
         copy = self._copies.setdefault(file, _free_path((self._save_dir / Path(file).name).absolute()))

@@ -8,16 +8,16 @@ import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 
-import click
-
 from kingbus_node.cli import main as kingbus
-from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.kubectl.cluster import fail, print_error
+from kingbus_node.cli.kubectl.cluster import print_error
 from kingbus_node.cli.kubectl.credentials import name_for_audit, read_credentials
 from kingbus_node.cli.kubectl.port_forward import AdminForward, ServerRoutes
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.util.problems import Message
 from kingbus_node.util.suggestions import FOR_PLUGIN, suggest
+lazy from kingbus_node.cli.job import LOCATION
+lazy from kingbus_node.dbserver.dba.login import ROUTE
+lazy from kingbus_node.jobs.cluster_files.spec_rollout import BinlogCluster, SpecRollout
 
 
 def run_kingbus(words: Sequence[str]) -> int:
@@ -32,11 +32,6 @@ def run_kingbus(words: Sequence[str]) -> int:
 @contextlib.contextmanager
 def server_routes(kubectl: Kubectl) -> Iterator[None]:
     """Let a command with the DBA's account reach the servers by the names that pods use."""
-    try:
-        with needs_node_extra():
-            from kingbus_node.dbserver.dba.login import ROUTE
-    except click.ClickException as error:
-        fail(error.message)
     with contextlib.closing(ServerRoutes(kubectl)) as routes:
         ROUTE.set(routes.open)
         yield
@@ -50,9 +45,6 @@ def run_on_pod(kubectl: Kubectl, pod: str, words: Sequence[str], health: str, ed
     os.environ["KINGBUS_USER"] = name_for_audit(kubectl)
     with contextlib.closing(AdminForward(kubectl, pod)) as forward, tempfile.NamedTemporaryFile("w") as ca_file:
         if edited is not None:
-            from kingbus_node.cli.job import LOCATION
-            from kingbus_node.jobs.cluster_files.spec_rollout import BinlogCluster, SpecRollout
-
             LOCATION.set(functools.partial(BinlogCluster, rollout=SpecRollout(kubectl, edited, forward.renew)))
         try:
             credentials = read_credentials(kubectl, pod)

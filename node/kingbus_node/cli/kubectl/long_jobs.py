@@ -15,7 +15,6 @@ from typing import Final
 import click
 import yaml
 
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.kubectl.arguments import CONFIG, CONFIG_DIR, LOGIN_FILES, Command, parse
 from kingbus_node.cli.kubectl.cluster import Cluster, print_error
 from kingbus_node.cli.kubectl.commands import Needs
@@ -30,6 +29,8 @@ from kingbus_node.jobs.cluster_files.kubectl import Kubectl, KubectlError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.files import is_dir
 from kingbus_node.util.suggestions import shell_words
+lazy from kingbus_node.config.loader import ConfigError
+lazy from kingbus_node.dbserver.dba.errors import OperationError
 
 _RUNNER: Final = ("python", "-m", "kingbus_node.cli.kubectl.in_pod")
 _LOOPBACK: Final = re.compile(r"localhost|127(\.\d+){3}|::1")
@@ -278,11 +279,7 @@ def _pod_words(command: Command, needs: Needs) -> list[str]:
 @contextlib.contextmanager
 def _reading() -> Iterator[None]:
     """Turn a failure to read this machine's files into a ClickException."""
-    with needs_node_extra():
-        from kingbus_node.config.loader import ConfigError
-        from kingbus_node.dbserver.dba.errors import OperationError
-
-        try:
-            yield
-        except (OperationError, ConfigError, OSError) as error:
-            raise click.ClickException(str(error)) from error
+    try:
+        yield
+    except (OperationError, ConfigError, OSError) as error:
+        raise click.ClickException(str(error)) from error

@@ -10,6 +10,7 @@ from typing import IO, Final
 
 from kingbus_node.jobs.cluster_files.kubectl import Kubectl
 from kingbus_node.util.addresses import Address, is_ip_address
+lazy from kingbus_node.dbserver.errors import Disconnected
 
 _WHILE_INPUT_IS_OPEN: Final = 'exec 3<&0; { read _ <&3; kill $$; } >/dev/null 2>&1 & exec "$@" </dev/null 3<&-'
 
@@ -82,8 +83,6 @@ class ServerRoutes:
 
         Each gets its own port-forward, because kubectl exits when a connection is reset or the server restarts.
         """
-        from kingbus_node.dbserver.errors import Disconnected
-
         if not (target := self._target(server.host)):
             return server
         command = self._kubectl.command("port-forward", "--address=127.0.0.1", *target, f":{server.port}")

@@ -5,12 +5,13 @@ from pathlib import Path
 
 import click
 
-from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.job import LOCATION
 from kingbus_node.cli.kubectl.arguments import parse
 from kingbus_node.cli.kubectl.cluster import print_error
 from kingbus_node.cli.kubectl.commands import Needs
 from kingbus_node.cli.kubectl.long_jobs import LongJobs
+lazy from kingbus_node.config.schema import ArchiveReaderConfig
+lazy from kingbus_node.jobs.cluster_files.location import ClusterDirectory
 
 
 class _NoArchiveError(Exception):
@@ -45,10 +46,6 @@ def run_undo(jobs: LongJobs, words: Sequence[str], run_here: Callable[[], int]) 
 
 
 def _stop_at_archive() -> None:
-    with needs_node_extra():
-        from kingbus_node.config.schema import ArchiveReaderConfig
-        from kingbus_node.jobs.cluster_files.location import ClusterDirectory
-
     class ThisMachine(ClusterDirectory):
         def archive_config(self) -> ArchiveReaderConfig:
             config = super().archive_config()

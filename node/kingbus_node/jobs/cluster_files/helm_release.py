@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.jobs.cluster_files.files import Document
 from kingbus_node.util.suggestions import shell_words
+lazy from kingbus_node.jobs.cluster_files.files import Document
 
 _DATABASE_CHART: Final = "kingbus-mysql"
 
