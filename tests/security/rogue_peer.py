@@ -11,6 +11,7 @@ from typing import Self
 
 from support.clusters.lab import new_deadline
 
+from kingbus_node import __version__
 from kingbus_node.cluster.journal import Draft
 from kingbus_node.cluster.options import TlsFiles
 from kingbus_node.cluster.transport import handshake, hello
@@ -55,7 +56,7 @@ class RoguePeer:
         if self._tls is not None:
             connection = self._tls.wrap_socket(connection)
             self._opened.append(connection)
-        first = Hello(purpose, link, 5, self._address, self._node, "friend")
+        first = Hello(purpose, link, 5, self._address, self._node, "friend", info={"version": __version__})
         connection.sendall(hello.encode(first))
         handshake.receive_hello(connection, new_deadline())
         connection.settimeout(_TIMEOUT)

@@ -16,7 +16,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.waiting import wait_until
 
-FILTER = "shop.* except shop.card_%"
+FILTER = "shop.* except shop.card_*"
 HIDDEN_BYTES = 50_000
 
 
@@ -37,7 +37,7 @@ def test_filter_and_saved_bytes_are_reported(pool):
         "user": passthrough.USER,
         "password": passthrough.PASSWORD,
         "query_as": {"user": passthrough.SOURCE_USER, "password": passthrough.SOURCE_PASSWORD},
-        "tables": {"include": ["shop.*"], "exclude": ["shop.card_%"]},
+        "tables": {"include": ["shop.*"], "exclude": ["shop.card_*"]},
     }
     (node.directory / "users.new").write_text(yaml.safe_dump([user]))
     (node.directory / "users.new").replace(node.directory / "users.yaml")
@@ -71,4 +71,3 @@ def test_filter_and_saved_bytes_are_reported(pool):
     after = {name: one.value for name, one in metrics(node).items()}
     assert (left["tables"], after) == (FILTER, {"kingbus_replicas_saved_bytes_total": left["saved_bytes"]})
     assert left["saved_bytes"] >= during["kingbus_replicas_saved_bytes_total"].value
-    assert node.log.read_text().count("matches only a percent sign") == 1

@@ -173,7 +173,7 @@ def test_setup_rejects_bad_input_and_extends_existing_cluster(pool: Pool, flavor
     assert (directory / ".gitignore").read_text() == "*\n"
     assert "secret" not in done.output + later.output
 
-    assert setup(f"{network}2", more="--copies").exit_code == 0
+    assert setup(f"{network}2").exit_code == 0
     result = json.loads(setup(f"{network}4", more="-o json").stdout)
     assert (result["hosts"], result["added"], result["script"]) == ([f"{network}4"], True, str(script))
     assert not any(path.is_symlink() for path in directory.rglob("*"))

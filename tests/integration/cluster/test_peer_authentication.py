@@ -22,6 +22,7 @@ from support.clusters.lab import TIMEOUT, Lab, Node, new_deadline, notes
 from support.retention import retention_controller
 from unit.store.samples import Source
 
+from kingbus_node import __version__
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.forwarding import LeaderForwarder
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
@@ -68,7 +69,7 @@ def logged_close(caplog: pytest.LogCaptureFixture, why: str) -> bool:
 
 def hello_for(node: Node, **changes: object) -> Hello:
     """Build the Hello that a peer would send to the node."""
-    usual = Hello(Purpose.CONTROL, 1, 2, PEER, node.address, "stranger")
+    usual = Hello(Purpose.CONTROL, 1, 2, PEER, node.address, "stranger", info={"version": __version__})
     return replace(usual, **changes)  # type: ignore[arg-type]
 
 
