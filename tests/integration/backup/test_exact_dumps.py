@@ -181,7 +181,8 @@ def test_generated_columns_keep_the_time_zone_of_their_writer(pair: Pair) -> Non
             for statement in (f"SET time_zone = '{zone}'", f"INSERT INTO mixed (ts) VALUES {hours}, (NULL)")
         ),
     )
-    assert pair.copy_over().warnings == []
+    dump = pair.copy_over()
+    assert (dump.warnings, dump.fingerprints.gaps) == ([], ())
     pair.assert_same("SELECT ts, day FROM local")
     pair.assert_same("SELECT ts, day, minutes FROM mixed ORDER BY 1, 2, 3")
 
@@ -205,9 +206,7 @@ def test_definitions_keep_emoji_and_exact_defaults(pair: Pair, user: str) -> Non
         )
     dump = pair.copy_over(user)
     sees_unused = user == "root" or pair.is_mariadb
-    assert {warning.split()[6] for warning in dump.warnings} == (
-        set() if sees_unused else {"shop.unused.`e`", "shop.unused.`s`"}
-    )
+    assert [gap.table for gap in dump.fingerprints.gaps] == ([] if sees_unused else ["unused"] * 2)
     for table in ("t", "unused") if sees_unused else ("t",):
         pair.assert_same(
             f"INSERT INTO {table} (e, s) VALUES (DEFAULT, 7), (1, 0), (2, 0), (4, 0)",
