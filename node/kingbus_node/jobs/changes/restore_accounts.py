@@ -98,7 +98,7 @@ def restore_accounts(context: JobContext, request: RestoreAccountsRequest) -> Re
         if not repairs:
             raise OperationError(Message.join("\n", work_left), Reason.LOGIN)
         _confirm(context, repairs)
-        if any(repair.has_reserve_accounts for repair in repairs):
+        if any(repair.has_standby_accounts for repair in repairs):
             node_host = STANDBY_HOST
         else:  # after a restart, no server may show any more that the accounts were a standby's
             node_host = node_account_host(context.client, settings)
@@ -171,7 +171,7 @@ class _Repair:
 
     :ivar ending_accounts: the other accounts that stop working when the grant tables take effect
     :ivar has_started_fenced: see `_has_started_fenced`
-    :ivar has_reserve_accounts: the nodes log in with accounts that have `STANDBY_HOST`
+    :ivar has_standby_accounts: the nodes log in with accounts that have `STANDBY_HOST`
     """
 
     def __init__(self, session: DbaSession, settings: SourceSettings, dba: Login, dba_hosts: Sequence[str]) -> None:
@@ -186,7 +186,7 @@ class _Repair:
             host for host in hosts if is_refused or not is_stored(session, dba.user, dba.password, host)
         ]
         passwords = node_passwords(settings)
-        self.has_reserve_accounts = any(is_in_effect(session, user, STANDBY_HOST) for user in passwords)
+        self.has_standby_accounts = any(is_in_effect(session, user, STANDBY_HOST) for user in passwords)
         self._needs_flush = bool(self._lost_hosts or read_lost_accounts(session, passwords))
         restored = (*(f"'{user}'@" for user in passwords), *(f"'{dba.user}'@'{host}'" for host in self._lost_hosts))
         unstored = read_unstored_accounts(session) if self._needs_flush else ()
