@@ -157,7 +157,9 @@ def replace_data(target: FillTarget, origin: DumpOrigin, record: FillJournal, op
     A load that an earlier run has completed is kept, unless it has failed its comparison and that is not accepted. One
     that was interrupted continues. Raises OperationError, such as CopyDiffersError, and ServerError.
     """
-    session, dump, only = target.session, origin.dump, origin.only
+    session = target.session
+    dump = origin.dump
+    only = origin.only
     accept_differences = options.accept_differences
     report = FillReport.read(session)
     expected = _read_fingerprints(dump, accept_differences=accept_differences)
